@@ -55,7 +55,7 @@ pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadat
         topics: topics.collect(),
         brokers: brokers(call),
         cluster_authorized_operations: on_cluster(call, request.include_cluster_authorized_operations),
-        cluster_id: Some(describe::cluster_id(&call.node.metadata.state().borrow())),
+        cluster_id: Some(cluster_id(call)),
         controller_id: controller(call),
         ..Default::default()
     }
@@ -90,7 +90,7 @@ pub(crate) async fn describe_cluster(call: &Call, request: describe_cluster::Req
     describe_cluster::Response {
         brokers: brokers(call).into_iter().map(broker).collect(),
         cluster_authorized_operations: on_cluster(call, request.include_cluster_authorized_operations),
-        cluster_id: describe::cluster_id(&call.node.metadata.state().borrow()),
+        cluster_id: cluster_id(call),
         controller_id: controller(call),
         ..Default::default()
     }
@@ -98,7 +98,8 @@ pub(crate) async fn describe_cluster(call: &Call, request: describe_cluster::Req
 
 /// Lists the brokers that are online and have the caller's listener, as Kafka does.
 pub(crate) fn brokers(call: &Call) -> Vec<metadata::MetadataResponseBroker> {
-    let all = describe::reachable_brokers(&call.node.metadata.state().borrow().clone(), &call.access);
+    let state = call.node.metadata.state().borrow().clone();
+    let all = describe::reachable_brokers(&state, &call.access);
     let online = all.into_iter().filter(|broker| is_up(call, broker.broker_id)).filter_map(|broker| {
         let (host, port) = broker.address.rsplit_once(':')?;
         let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?);
@@ -114,6 +115,10 @@ fn is_up(call: &Call, broker_id: u32) -> bool {
 /// Checks whether a broker is online and has the caller's listener.
 pub(crate) fn is_reachable(call: &Call, broker_id: u32) -> bool {
     is_up(call, broker_id) && call.access.listener().is_none_or(|it| it.address_of(BrokerId::new(broker_id)).is_some())
+}
+
+fn cluster_id(call: &Call) -> String {
+    describe::cluster_id(&call.node.metadata.state().borrow())
 }
 
 /// Returns the broker to which clients send administrative requests. Any broker serves them.

@@ -86,7 +86,8 @@ pub(crate) async fn gather(node: &Node, name: &Name, refresh: bool) -> v1::Descr
         let request = v1::DescribeMirrorRequest { name: name.to_string(), only_local: true, refresh };
         timeout(REPORT_TIMEOUT, async move { client(node, broker).await?.describe_mirror(request).await })
     };
-    let others = other_brokers(node, &node.metadata.state().borrow().clone());
+    let before = node.metadata.state().borrow().clone();
+    let others = other_brokers(node, &before);
     let answers = join_all(others.into_iter().map(ask)).await.into_iter().flatten().flatten();
     let reports: Vec<_> = answers.map(tonic::Response::into_inner).chain([local(node, name, refresh)]).collect();
 

@@ -28,10 +28,11 @@ const CERTIFICATE_DAYS_MIN: i64 = 14;
 
 /// Checks all rules periodically, and reports fired and resolved alerts to the webhook.
 pub(crate) async fn run(node: Arc<Node>) {
+    let cluster_id = describe::cluster_id(&node.metadata.state().borrow());
     let webhook = node.config.alert_webhook.clone().map(|url| Webhook {
         url,
         token_file: node.config.alert_webhook_token_file.clone(),
-        cluster_id: describe::cluster_id(&node.metadata.state().borrow()),
+        cluster_id,
         broker_id: node.config.node_id,
         delivered: node.plane.metrics.alerts_delivered.clone(),
         undelivered: node.plane.metrics.alerts_undelivered.clone(),

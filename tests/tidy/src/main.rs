@@ -7,6 +7,7 @@
 mod circles;
 mod deletions;
 mod documents;
+mod guards;
 mod layers;
 mod messages;
 mod source;
@@ -51,6 +52,12 @@ fn the_log_reaches_the_machine_only_through_its_environment() {
 #[test]
 fn no_data_depends_on_the_local_clock_or_config() {
     assert_tidy(&deletions::complaints(&TREE.sources));
+}
+
+/// Regression: describing a tiered topic under load deadlocked its broker.
+#[test]
+fn no_statement_hides_the_lock_of_a_watch() {
+    assert_tidy(&guards::complaints(&TREE.sources));
 }
 
 #[test]

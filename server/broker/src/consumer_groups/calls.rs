@@ -46,7 +46,8 @@ pub async fn commit_offsets(
 ) -> Result<v1::CommitOffsetsResponse, CallError> {
     let (groups, group_id) = coordinator::<SeekGroup>(node, &access, &request.group_id).await?;
     node.check_usable(&groups, &group_id)?;
-    let offsets = committed(&request.offsets, &groups.metadata.borrow().clone(), &access, groups.clock.now_ms());
+    let metadata = groups.metadata.borrow().clone();
+    let offsets = committed(&request.offsets, &metadata, &access, groups.clock.now_ms());
     let offsets = offsets?;
     let outcome = groups.change(&group_id, GroupChange::Commit { by: None, offsets }).await;
     outcome.map_err(|error| coordinate_error(&error))?;

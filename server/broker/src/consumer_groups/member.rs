@@ -279,12 +279,8 @@ impl Membership {
     /// Commits offsets. Invalid offsets are reported in the response; other errors end the stream.
     async fn commit(&self, commit: v1::MemberCommit) -> Result<v1::MemberCommitted, CallError> {
         let answer = |refused, error| v1::MemberCommitted { sequence: commit.sequence, refused, error };
-        let offsets = committed(
-            &commit.offsets,
-            &self.groups.metadata.borrow().clone(),
-            &self.access,
-            self.groups.clock.now_ms(),
-        );
+        let metadata = self.groups.metadata.borrow().clone();
+        let offsets = committed(&commit.offsets, &metadata, &self.access, self.groups.clock.now_ms());
         let offsets = match offsets {
             Ok(offsets) => offsets,
             Err(error) => return Ok(answer(Vec::new(), Some(error))),

@@ -289,10 +289,11 @@ impl RecordsSession {
 
     fn fetched(&self, records: Vec<v1::Record>) -> v1::FetchRecordsResponse {
         let log = self.partition.log();
+        let high_watermark = log.high_watermark().borrow().get();
         response(v1::fetch_records_response::Result::Fetched(v1::FetchedRecords {
             records,
             next_offset: self.position.get(),
-            high_watermark: log.high_watermark().borrow().get(),
+            high_watermark,
             log_start_offset: log.log_start_offset().get(),
         }))
     }

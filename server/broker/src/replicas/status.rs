@@ -36,9 +36,10 @@ pub struct Status {
 impl Status {
     fn of(open: &OpenPartition) -> Self {
         let behind = open.group.entries_behind().into_iter();
+        let is_serving = open.group.leadership().borrow().is_serving;
         Self {
             health: open.group.health(),
-            is_serving: open.group.leadership().borrow().is_serving,
+            is_serving,
             entries_behind: behind.map(|(replica, entries)| (replica.broker(), entries)).collect(),
             log_bytes: open.log_bytes(),
             damaged: open.group.damaged_records(),

@@ -137,7 +137,9 @@ fn applied(state: &MetadataState, command: &SecurityCommand) -> Option<Arc<Secur
 
 /// Rejects a command after which no caller could alter `security` any more.
 fn keeps_an_admin(node: &Node, caller: Option<&Identity>, command: &SecurityCommand) -> Result<(), CallError> {
-    let (config, state) = (&node.config, &node.metadata.state().borrow().clone());
+    let config = &node.config;
+    let metadata = node.metadata.state().borrow().clone();
+    let state = &metadata;
     // The caller may have its roles from a JWT, which the settings do not show.
     let is_kept = |security: &Security, caller: &Identity| {
         !caller.is_revoked(security)

@@ -52,7 +52,8 @@ pub async fn send_offsets(
     let permit = access.permit::<ReadGroup>(group_id(&request.group_id)?)?;
     let groups = node.groups_of(&permit)?;
     node.check_usable(&groups, permit.target())?;
-    let offsets = committed(&request.offsets, &node.metadata.state().borrow().clone(), &access, node.clock().now_ms())?;
+    let metadata = node.metadata.state().borrow().clone();
+    let offsets = committed(&request.offsets, &metadata, &access, node.clock().now_ms())?;
     if offsets.is_empty() {
         return Err(invalid_request("the request has no offsets", Some("offsets".to_owned())));
     }

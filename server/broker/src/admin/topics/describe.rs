@@ -90,9 +90,10 @@ fn description(node: &Node, access: &Access, topic: &Topic, queues: &[&Queue]) -
 fn replica(node: &Node, identity: LogIdentity) -> Option<v1::ReplicaDescription> {
     let open = node.partitions().get(&identity).cloned()?;
     let reader = open.group.reader();
+    let high_watermark = open.group.high_watermark().borrow().get();
     Some(v1::ReplicaDescription {
         log_start_offset: open.group.log_start_offset().get(),
-        high_watermark: open.group.high_watermark().borrow().get(),
+        high_watermark,
         log_end_offset: reader.log_end_offset().get(),
         log_bytes: open.log_bytes(),
         tier: monitor::describe(node, &open),
