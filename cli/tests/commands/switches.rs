@@ -307,7 +307,13 @@ fn a_backup_differs_in_what_it_reports() {
         if switch.west.topics().iter().any(|topic| topic.starts_with("__tidelog_restore")) {
             assert_eq!(reported_subjects(&switch.west.run(&restore).objects()), reported);
         }
-        switch.assert_differs_in(&reported);
+
+        // A partition without records shows other offsets only by its end.
+        let has_other_ends = probe::ends(&switch.east) != probe::ends(&switch.west);
+        let [before, after] = [&switch.east, &switch.west].map(|site| Probe::of(site, &switch.application, true));
+        let mut observed = before.differences(&after);
+        observed.extend(has_other_ends.then_some(Subject::Offsets));
+        assert_eq!(observed, reported, "{}", before.explain(&after));
     });
 }
 

@@ -134,6 +134,13 @@ pub(super) fn records(site: &Site, topic: &str) -> Vec<(String, String)> {
     records.iter().map(|it| (format!("{}/{}", it["partition"], it["offset"]), it["value"].to_string())).collect()
 }
 
+/// Returns the high watermark of each partition.
+pub(super) fn ends(site: &Site) -> Vec<Value> {
+    let partitions =
+        |topic: &String| site.run(&format!("topic describe {topic} --output json")).objects_of("partition");
+    site.topics().iter().flat_map(partitions).map(|partition| partition["high_watermark"].clone()).collect()
+}
+
 fn sorted_values(records: &[Value]) -> Vec<String> {
     let mut values: Vec<_> = records.iter().map(|it| it["value"].to_string()).collect();
     values.sort();
