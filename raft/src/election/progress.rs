@@ -62,7 +62,8 @@ pub(crate) async fn follow_progress(open: &Open, mut roles: watch::Receiver<()>,
 
 /// Samples a leader's log, until the group stops.
 async fn sample(open: &Open, changed: &impl Fn()) {
-    let (mut metrics, mut samples) = (open.raft.data_metrics(), Samples::default());
+    let mut metrics = open.raft.data_metrics();
+    let mut samples = Samples::inheriting(end_of(metrics.borrow_watched().local_committed));
     loop {
         let [end, committed_end, applied_end, replicated_end] = {
             let metrics = metrics.borrow_and_update();
@@ -111,6 +112,12 @@ struct Samples {
 }
 
 impl Samples {
+    /// Starts the samples of a new leader. What its predecessors have committed is due at once, because otherwise a
+    /// follower that is far behind would count as in sync after each election.
+    fn inheriting(committed_end: u64) -> Self {
+        Self { ends: [committed_end; LAG_SAMPLES + 1].into(), ..Self::default() }
+    }
+
     fn note(&mut self, end: u64, applied_end: u64, is_cut_off: bool) {
         self.ends.truncate(LAG_SAMPLES);
         self.ends.push_front(end);
@@ -155,6 +162,18 @@ mod tests {
             samples.due_end()
         });
         assert_eq!(due_ends, [0, 0, 0, 0, 0, 1, 1, 2]);
+    }
+
+    /// Regression: for 5 s, a new leader counted every follower as in sync.
+    #[test]
+    fn inherited_entries_are_due_at_once_and_later_ones_after_five_samples() {
+        let mut samples = Samples::inheriting(100);
+        let due_ends = [101; 6].map(|end| {
+            samples.note(end, end, false);
+            samples.settle(3);
+            samples.due_end()
+        });
+        assert_eq!(due_ends, [100, 100, 100, 100, 100, 101]);
     }
 
     #[test]
