@@ -13,6 +13,9 @@ from typing import Any
 # An object of the API.
 Object = dict[str, Any]
 
+# With this feature, a rollout counts the pods that are down already. Kubernetes 1.37 has it by default.
+FEATURES = "--feature-gates=MaxUnavailableStatefulSet=true"
+
 
 def run(*command: str, text: str | None = None) -> str:
     """Runs a command that must succeed, and returns its output."""
@@ -49,7 +52,7 @@ def start(stack: ExitStack) -> None:
     spawn("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1", "--cert-dir=certificates",
           "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/24",
           "--token-auth-file=tokens.csv", "--authorization-mode=RBAC", "--service-account-issuer=https://127.0.0.1",
-          "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key")
+          "--service-account-key-file=accounts.key", "--service-account-signing-key-file=accounts.key", FEATURES)
 
     os.environ["KUBECONFIG"] = str(Path("kubeconfig").resolve())
     authority = Path("certificates/apiserver.crt").resolve()
@@ -62,4 +65,4 @@ def start(stack: ExitStack) -> None:
     until("the API server is ready", lambda: subprocess.run(ready, capture_output=True).returncode == 0)
 
     spawn("kube-controller-manager", f"--kubeconfig={os.environ['KUBECONFIG']}", "--leader-elect=false", "--secure-port=0",
-          "--controllers=statefulset,serviceaccount,disruption")
+          "--controllers=statefulset,serviceaccount,disruption", FEATURES)

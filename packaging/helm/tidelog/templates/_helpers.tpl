@@ -60,8 +60,8 @@ volumeMounts:
 {{- end }}
 
 {{/*
-Kubernetes begins a rollout with the last pod, even if another one is down. So an upgrade fails while an earlier pod is
-not ready. If no pod is ready, there is no majority to lose.
+Before 1.37, Kubernetes begins a rollout with the last pod, even if another one is down. So an upgrade fails while an
+earlier pod is not ready. If no pod is ready, there is no majority to lose.
 */}}
 {{- define "tidelog.checkRollout" -}}
 {{- $name := include "tidelog.name" . -}}
