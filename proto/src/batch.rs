@@ -40,6 +40,7 @@ pub use decompress::DecodeLimits;
 pub use error::{BatchError, DecompressError, Lz4Fault, RecordFault};
 pub use header::{
     BATCH_BYTES_MAX, BATCH_BYTES_MIN, BATCH_HEADER_BYTES, BATCH_PREFIX_BYTES, BatchHeader, ProducerStamp,
+    TOPIC_BATCH_BYTES_MAX,
 };
 pub use produce::{ProduceError, ProduceLimits, validate_produced};
 pub use record::{Headers, HeadersIter, NewRecord, Record, RecordHeader, RecordView};

@@ -27,7 +27,9 @@ pub mod data_plane {
 #[doc(hidden)]
 pub mod definitions {
     pub use tidelog_broker::schedules::definition::{canonical_schedule, check_task_size, next_ticks};
-    pub use tidelog_raft::metadata::{QueueConfigs, TopicConfigs, canonical_config, canonical_queue_config};
+    pub use tidelog_raft::metadata::{
+        ORDINARY_BATCH_BYTES_MAX, QueueConfigs, TopicConfigs, canonical_config, canonical_queue_config,
+    };
 }
 
 /// The calls that read records and find offsets.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_proto::api::v1::{self, queues_client};
+use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tokio::time::Instant;
 
 use super::definition::Queue;
@@ -16,10 +17,6 @@ use crate::{Delivery, ProducerBuilder, Record};
 
 /// The longest time that a single status request waits at the broker.
 const POLL_MAX: Duration = Duration::from_secs(10);
-
-/// The batch size limit of the producer that submits tasks. It is the highest `batch_bytes_max` that a topic can have,
-/// so the producer never refuses a task that the topic would accept.
-const BATCH_BYTES_MAX: u32 = 17_760_256;
 
 /// The sender's handle to a record in a queue. Dropping the handle does not affect the record.
 #[derive(Clone, Debug)]
@@ -81,7 +78,8 @@ impl Queue {
 
     /// Sends a record to the topic of the queue.
     pub(super) async fn send(&self, mut record: Record) -> Result<Delivery, QueueError> {
-        let start = || ProducerBuilder::new(Arc::clone(&self.cluster)).batch_bytes_max(BATCH_BYTES_MAX).build();
+        // With the highest limit, the producer never refuses a task that the topic would accept.
+        let start = || ProducerBuilder::new(Arc::clone(&self.cluster)).batch_bytes_max(TOPIC_BATCH_BYTES_MAX).build();
         self.topic().clone_into(&mut record.topic);
         Ok(self.producer.get_or_try_init(start).await?.send(record).await?)
     }

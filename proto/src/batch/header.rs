@@ -15,6 +15,12 @@ pub const BATCH_PREFIX_BYTES: usize = 21;
 /// length field.
 pub const BATCH_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
+/// The highest value allowed for the topic config `batch_bytes_max`. The batch and its surrounding fields must fit into
+/// a gRPC message of 17 MiB.
+pub const TOPIC_BATCH_BYTES_MAX: u32 = 17 * 1024 * 1024 - 64 * 1024;
+
+const _: () = assert!(TOPIC_BATCH_BYTES_MAX <= BATCH_BYTES_MAX, "decoders accept every batch of a topic");
+
 /// The number of bytes that a batch's length field does not count: the base offset and the length field itself.
 pub(super) const LENGTH_OVERHEAD_BYTES: u32 = 12;
 

@@ -7,8 +7,10 @@ use serde_json::json;
 use tidelog_client::{
     Admin, AdminError, Client, ClusterConfig, Compression, ConfigChange, ErrorCode, NewTopic, Partitioning, QueueError,
 };
+use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_server::RESTORING;
+use tidelog_server::definitions::ORDINARY_BATCH_BYTES_MAX;
 
 use super::groups;
 use super::manifest::{AMQP_NOTE, Manifest};
@@ -20,12 +22,6 @@ use crate::records::Totals;
 use crate::session::{Connection, Interrupt, running};
 use crate::terminal::{Counted, Output, Progress, Table, note, or_dash, printable};
 use crate::topic_configs::{Configs, unfinished_restore};
-
-/// The largest batch that a topic can be configured to accept.
-pub(super) const BATCH_BYTES_MAX: u32 = 17_760_256;
-
-/// The same before cluster version 4.
-const ORDINARY_BATCH_BYTES_MAX: u32 = 8_323_072;
 
 #[derive(Clone, Debug)]
 pub(super) struct TopicRestore {
@@ -167,7 +163,7 @@ impl TopicRestore {
         let others = others.filter(|config| has_queues || *config != ("queue_hold_max_ms", "none"));
         let configs = others.chain(RESTORING).filter(|(key, _)| *key != "batch_bytes_max");
         let topic = configs.fold(topic, |topic, (key, value)| topic.config(key, value));
-        match admin.create_topic(topic.clone().config("batch_bytes_max", BATCH_BYTES_MAX.to_string())).await {
+        match admin.create_topic(topic.clone().config("batch_bytes_max", TOPIC_BATCH_BYTES_MAX.to_string())).await {
             Err(AdminError::Refused { error, .. })
                 if matches!(error.code, Some(ErrorCode::InvalidConfig | ErrorCode::UnsupportedVersion)) =>
             {
@@ -370,7 +366,7 @@ impl TopicRestore {
         let Saved { dir, manifest, .. } = saved;
         let described = client.admin().describe_topic(&self.topic).await?;
         let builder = client.producer().compression(Compression::Lz4).partitioning(Partitioning::Manual);
-        let builder = builder.batch_bytes_max(BATCH_BYTES_MAX);
+        let builder = builder.batch_bytes_max(TOPIC_BATCH_BYTES_MAX);
         let producer = builder.build().await?;
         let progress = Progress::records(manifest.totals.records, options.quiet);
         let mut restoring = Restoring::new(described.name, producer, totals, &progress);

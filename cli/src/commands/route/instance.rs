@@ -9,6 +9,7 @@ use tidelog_client::{
     AdminError, AutoCommit, CallError, Client, Compression, Consumer, ErrorCode, Filter, GroupDescription, Position,
     SendError, TopicDescription, TopicListing, TransactionState,
 };
+use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 
 use super::Route;
 use super::loops::{self, checksum};
@@ -33,9 +34,6 @@ const JOIN_WAITS_MS: [u64; 6] = [10, 30, 100, 300, 1000, 2000];
 
 /// How often a running route compares its target with its offsets and its sources.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The largest `batch_bytes_max` of a topic. The target decides whether a record is too large.
-const BATCH_BYTES_MAX: u32 = 17_760_256;
 
 /// The size of a batch, unless the target's limit is lower.
 const BATCH_BYTES: u32 = 256 * 1024;
@@ -227,7 +225,8 @@ impl<'a> Instance<'a> {
         self.check_not_replaced().await?;
         let timeout = self.transaction_timeout.get();
         let producer = client.producer().compression(self.compression.get()).delivery_timeout(3 * timeout);
-        let producer = producer.batch_bytes(batch_bytes(&target)).batch_bytes_max(BATCH_BYTES_MAX);
+        // The target decides whether a record is too large.
+        let producer = producer.batch_bytes(batch_bytes(&target)).batch_bytes_max(TOPIC_BATCH_BYTES_MAX);
         let sink = if self.mirror.is_some() {
             Sink::Mirror(producer.build().await.map_err(|error| Failure::new(false, error))?)
         } else {

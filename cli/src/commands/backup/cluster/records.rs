@@ -7,13 +7,14 @@ use tidelog_client::{
     Admin, Client, Compression, ConfigChange, IsolationLevel, NewTopic, Offset, Partitioning, Position, QueueError,
     TopicDescription,
 };
+use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tidelog_proto::ids::TopicId;
 use tidelog_server::RESTORING;
 use tokio::time::{sleep, timeout};
 
 use super::journal::{Journal, Step};
 use super::verified::Topic;
-use crate::commands::backup::restore::{BATCH_BYTES_MAX, Saved, is_tiered_last};
+use crate::commands::backup::restore::{Saved, is_tiered_last};
 use crate::commands::backup::restoring::{Renumbered, Restoring};
 use crate::error::{BackupError, CommandError};
 use crate::records::Totals;
@@ -124,7 +125,7 @@ async fn produce(
         return Ok(());
     }
     let builder = client.producer().compression(Compression::Lz4).partitioning(Partitioning::Manual);
-    let producer = builder.batch_bytes_max(BATCH_BYTES_MAX).build().await?;
+    let producer = builder.batch_bytes_max(TOPIC_BATCH_BYTES_MAX).build().await?;
     let mut totals = Totals::default();
     let mut restoring = Restoring::new(described.name.clone(), producer, &mut totals, progress);
     for ((number, partition), end) in (0..).zip(&manifest.partitions).zip(present) {
@@ -161,7 +162,7 @@ fn restoring_configs(topic: &Topic) -> Configs {
         configs.insert("tiered".to_owned(), "false".to_owned());
     }
     configs.extend(RESTORING.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    configs.insert("batch_bytes_max".to_owned(), BATCH_BYTES_MAX.to_string());
+    configs.insert("batch_bytes_max".to_owned(), TOPIC_BATCH_BYTES_MAX.to_string());
     // A queue keeps its hold when the limit is lowered later.
     if !topic.is_declared && !topic.saved.queues.is_empty() {
         configs.insert("queue_hold_max_ms".to_owned(), "none".to_owned());

@@ -19,14 +19,11 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 /// The default upper bound for numeric configs. It is half the `u64` range, so that adding two values cannot overflow.
 const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();
 
-/// The highest value allowed for the config `batch_bytes_max`. The batch and its surrounding fields must fit into a
-/// gRPC message of 17 MiB.
-pub const TOPIC_BATCH_BYTES_MAX: u64 = 17 * MIB - 64 * KIB;
+/// The highest value allowed for the config `batch_bytes_max`, in the type of config values.
+pub const TOPIC_BATCH_BYTES_MAX: u64 = tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX as u64;
 
 /// The highest `batch_bytes_max` that brokers and clients of 0.3.0 support. A higher one needs cluster version 4.
 pub const ORDINARY_BATCH_BYTES_MAX: u64 = 8 * MIB - 64 * KIB;
-
-const _: () = assert!(TOPIC_BATCH_BYTES_MAX <= BATCH_BYTES_MAX as u64, "every batch fits a frame");
 
 /// The default and the highest value of the config `headers_max`. Kafka has no such limit, and frameworks add headers with
 /// each retry. The size of a batch bounds the work.
