@@ -110,9 +110,9 @@ pub use stored::snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError};
 pub use tier::{Grace, Home, Lease, Origin, Remains, Renumbering, Retention, StoredTopic, Tier, TierError};
 pub use topic::{DeletedTopic, INTERNAL_PREFIX, METADATA_LOG, METADATA_TOPIC_ID, Partition, Topic};
 pub use topic_configs::{
-    ConfigInForce, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, ORDINARY_BATCH_BYTES_MAX,
-    QuantityRule, RESTORING, TOPIC_BATCH_BYTES_MAX, TopicConfigError, TopicConfigKey, TopicConfigs, TopicSettings,
-    annotated_quantity, canonical_config, is_restoring, nearest, parse_quantity,
+    ConfigInForce, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, KafkaName, KafkaValues,
+    ORDINARY_BATCH_BYTES_MAX, QuantityRule, RESTORING, TOPIC_BATCH_BYTES_MAX, TopicConfigError, TopicConfigKey,
+    TopicConfigs, TopicSettings, annotated_quantity, canonical_config, is_restoring, nearest, parse_quantity,
 };
 
 pub use crate::stored::StoredError;

@@ -2,7 +2,10 @@
 //!
 //! | File | Responsibility |
 //! |---|---|
-//! | `key` | all configs, with bounds and defaults |
+//! | `table` | all configs, one row each |
+//! | `row` | the columns of that table |
+//! | `field` | the types of the typed settings |
+//! | `key` | lookups in the table |
 //! | `kafka` | configs of Kafka without a counterpart, which are stored for its clients |
 //! | `value` | values and their text form |
 //! | `settings` | conversion of effective configs to settings of the log and of produce requests |
@@ -13,25 +16,29 @@
 //! | `spelling` | alternative names and values, such as those of Kafka |
 
 mod error;
+mod field;
 mod kafka;
 mod key;
 mod nearest;
 mod quantity;
 mod restoring;
+mod row;
 mod settings;
 mod spelling;
+mod table;
 #[cfg(test)]
 mod tests;
 mod value;
 
 pub use error::TopicConfigError;
+pub use field::FlushMode;
 pub use kafka::KafkaConfig;
-pub use key::{ORDINARY_BATCH_BYTES_MAX, TOPIC_BATCH_BYTES_MAX, TopicConfigKey};
 pub use nearest::nearest;
 pub use quantity::{QuantityRule, annotated_quantity, parse_quantity};
 pub use restoring::{RESTORING, is_restoring};
-pub use settings::{FlushMode, TopicSettings};
+pub use row::{KafkaName, KafkaValues};
 pub use spelling::canonical_config;
+pub use table::{ORDINARY_BATCH_BYTES_MAX, TOPIC_BATCH_BYTES_MAX, TopicConfigKey, TopicSettings};
 pub use value::{ConfigKind, ConfigValue};
 
 use std::collections::BTreeMap;
@@ -225,7 +232,7 @@ impl TopicConfigs {
         let topic = self.get(key).map(|value| of(ConfigSource::Topic, value));
         // A topic stores `tiered` at its creation, because the files of brokers can differ.
         let of_broker = broker.get(key).filter(|_| key != TopicConfigKey::Tiered);
-        let default = if self.is_tiered() { key.tiered_default() } else { key.default_value() };
+        let default = if self.is_tiered() { table::tiered_default(key) } else { key.default_value() };
         topic.or(of_broker.map(|value| of(ConfigSource::Broker, value))).unwrap_or(of(ConfigSource::Default, default))
     }
 

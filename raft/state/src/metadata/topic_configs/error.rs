@@ -4,9 +4,8 @@ use std::fmt;
 
 use tidelog_proto::error_code::ErrorCode;
 
-use super::key::TopicConfigKey;
 use super::spelling::missing_counterpart;
-use super::{ConfigKind, QuantityRule};
+use super::{ConfigKind, QuantityRule, TopicConfigKey};
 
 /// Error from an invalid config. Permanent: do not retry.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,17 +3,17 @@
 //! The broker that receives a request converts its configs before proposing the command. The state machine must not
 //! convert them, because an older release may know fewer spellings and would reach a different state.
 
+use std::sync::LazyLock;
+
 use super::{ConfigKind, TopicConfigKey, parse_quantity};
 use crate::metadata::command::ConfigChange;
 
-/// The Kafka names of configs that have a different name in Tidelog. Dots in the Kafka names are written as
-/// underscores.
-const ALIASES: [(&str, TopicConfigKey); 4] = [
-    ("max_message_bytes", TopicConfigKey::BatchBytesMax),
-    ("message_timestamp_after_max_ms", TopicConfigKey::TimestampAheadMaxMs),
-    ("message_timestamp_type", TopicConfigKey::TimestampType),
-    ("remote_storage_enable", TopicConfigKey::Tiered),
-];
+/// The Kafka names of configs that have a different name in Tidelog, with underscores instead of dots.
+static ALIASES: LazyLock<Vec<(String, TopicConfigKey)>> = LazyLock::new(|| {
+    let shared = TopicConfigKey::shared_with_kafka().map(|(key, kafka)| (key, kafka.topic));
+    let names = shared.chain(TopicConfigKey::shared_with_kafka_tiering()).map(|(key, name)| (folded(name), key));
+    names.filter(|(name, key)| name != key.as_str()).collect()
+});
 
 /// Kafka configs that Tidelog lacks, each with an explanation for the user. Dots in the names are written as
 /// underscores.
@@ -51,12 +51,12 @@ const WITHOUT_COUNTERPART: [(&str, &str); 26] = [
 #[must_use]
 pub fn canonical_config(key: String, value: Option<String>) -> ConfigChange {
     let Some(known) = find(&key) else { return ConfigChange { key, value } };
-    let value = value.map(|value| canonical_value(known, &value).unwrap_or(value));
+    let value = value.map(|value| canonical_value(known, &value));
     ConfigChange { key: known.to_string(), value }
 }
 
 /// Finds a config by its Tidelog or Kafka name. Dots and hyphens count as underscores.
-fn find(key: &str) -> Option<TopicConfigKey> {
+pub(super) fn find(key: &str) -> Option<TopicConfigKey> {
     let key = folded(key);
     let alias = ALIASES.iter().find(|(alias, _)| *alias == key).map(|(_, known)| *known);
     TopicConfigKey::from_key(&key).or(alias)
@@ -69,7 +69,7 @@ pub(super) fn missing_counterpart(key: &str) -> Option<&'static str> {
 }
 
 pub(super) fn aliases() -> impl Iterator<Item = (&'static str, TopicConfigKey)> {
-    ALIASES.into_iter()
+    ALIASES.iter().map(|(name, key)| (name.as_str(), *key))
 }
 
 /// Returns the name in lower case with underscores. Strips the `log.` prefix of Kafka's broker-level defaults.
@@ -78,9 +78,10 @@ fn folded(key: &str) -> String {
     key.strip_prefix("log_").map(str::to_owned).unwrap_or(key)
 }
 
-fn canonical_value(key: TopicConfigKey, value: &str) -> Option<String> {
+/// Converts units and other spellings of words. Any other text is only trimmed.
+pub(super) fn canonical_value(key: TopicConfigKey, value: &str) -> String {
     let value = value.trim();
-    match key.kind() {
+    let converted = match key.kind() {
         ConfigKind::Number { .. } | ConfigKind::NumberOrNone { .. } => {
             parse_quantity(value, key.unit()).map(|number| number.to_string())
         }
@@ -90,8 +91,8 @@ fn canonical_value(key: TopicConfigKey, value: &str) -> Option<String> {
             words.iter().find(|word| plain(word) == plain(value)).map(|word| (*word).to_owned())
         }
         ConfigKind::Share => None,
-    }
-    .or_else(|| Some(value.to_owned()))
+    };
+    converted.unwrap_or_else(|| value.to_owned())
 }
 
 #[cfg(test)]
@@ -131,6 +132,14 @@ mod tests {
             let change = canonical_config(key.to_owned(), Some("1".to_owned()));
             let told = TopicConfigs::default().altered(&[change]).unwrap_err().to_string();
             assert!(told.contains(key) && told.contains(reason) && !told.contains("nearest"), "{told}");
+        }
+    }
+
+    #[test]
+    fn every_name_in_kafka_finds_its_config() {
+        let shared = TopicConfigKey::shared_with_kafka().map(|(key, kafka)| (key, kafka.topic));
+        for (key, name) in shared.chain(TopicConfigKey::shared_with_kafka_tiering()) {
+            assert_eq!(TopicConfigKey::from_name(name), Some(key), "{name}");
         }
     }
 

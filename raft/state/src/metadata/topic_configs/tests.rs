@@ -59,39 +59,44 @@ fn every_config_accepts_exactly_the_values_within_its_bounds() {
     }
 }
 
+/// Stored topics and older brokers rely on these facts. A config that no release has needs no row here.
 #[test]
-fn bounds_and_defaults_match_the_documentation() {
-    let documented = [
-        ("batch_bytes_max", "1048576", "a whole number from 61 to 17760256"),
-        ("cleanup_policy", "delete", "one of compact | compact,delete | delete"),
-        ("decompressed_batch_bytes_max", "67108864", "a whole number from 1024 to 67108864"),
-        ("delete_retention_ms", "86400000", "a whole number from 0 to 9223372036854775807"),
-        ("flush_mode", "commit", "one of commit | interval"),
-        ("headers_max", "4096", "a whole number from 0 to 4096"),
-        ("index_interval_bytes", "4096", "a whole number from 512 to 67108864"),
-        ("local_retention_bytes", "1073741824", "a whole number from 0 to 9223372036854775807, or none"),
-        ("local_retention_ms", "86400000", "a whole number from 0 to 9223372036854775807, or none"),
-        ("max_compaction_lag_ms", "none", "a whole number from 1 to 9223372036854775807, or none"),
-        ("min_cleanable_dirty_ratio", "0.5", "a number from 0 to 1 of at most 6 decimals"),
-        ("min_compaction_lag_ms", "0", "a whole number from 0 to 9223372036854775807"),
-        ("queue_hold_max_ms", "none", "a whole number from 0 to 9223372036854775807, or none"),
-        ("retention_bytes", "none", "a whole number from 0 to 9223372036854775807, or none"),
-        ("retention_ms", "604800000", "a whole number from 0 to 9223372036854775807, or none"),
-        ("segment_bytes", "1073741824", "a whole number from 512 to 2147483648"),
-        ("segment_ms", "604800000", "a whole number from 1 to 9223372036854775807"),
-        ("tier_keep_deleted_ms", "86400000", "a whole number from 0 to 9223372036854775807"),
-        ("tier_skip_damaged_copy", "false", "one of false | true"),
-        ("tiered", "false", "one of false | true"),
-        ("timestamp_ahead_max_ms", "3600000", "a whole number from 0 to 9223372036854775807, or none"),
-        ("timestamp_type", "create_time", "one of create_time | log_append_time"),
+fn released_configs_keep_their_versions_defaults_and_bounds() {
+    let released = [
+        ("batch_bytes_max", 1, "1048576", "a whole number from 61 to 17760256"),
+        ("cleanup_policy", 1, "delete", "one of compact | compact,delete | delete"),
+        ("decompressed_batch_bytes_max", 1, "67108864", "a whole number from 1024 to 67108864"),
+        ("delete_retention_ms", 1, "86400000", "a whole number from 0 to 9223372036854775807"),
+        ("flush_mode", 1, "commit", "one of commit | interval"),
+        ("headers_max", 1, "4096", "a whole number from 0 to 4096"),
+        ("index_interval_bytes", 1, "4096", "a whole number from 512 to 67108864"),
+        ("local_retention_bytes", 4, "1073741824", "a whole number from 0 to 9223372036854775807, or none"),
+        ("local_retention_ms", 4, "86400000", "a whole number from 0 to 9223372036854775807, or none"),
+        ("max_compaction_lag_ms", 3, "none", "a whole number from 1 to 9223372036854775807, or none"),
+        ("min_cleanable_dirty_ratio", 1, "0.5", "a number from 0 to 1 of at most 6 decimals"),
+        ("min_compaction_lag_ms", 1, "0", "a whole number from 0 to 9223372036854775807"),
+        ("queue_hold_max_ms", 3, "none", "a whole number from 0 to 9223372036854775807, or none"),
+        ("retention_bytes", 1, "none", "a whole number from 0 to 9223372036854775807, or none"),
+        ("retention_ms", 1, "604800000", "a whole number from 0 to 9223372036854775807, or none"),
+        ("segment_bytes", 1, "1073741824", "a whole number from 512 to 2147483648"),
+        ("segment_ms", 1, "604800000", "a whole number from 1 to 9223372036854775807"),
+        ("tier_keep_deleted_ms", 4, "86400000", "a whole number from 0 to 9223372036854775807"),
+        ("tier_skip_damaged_copy", 4, "false", "one of false | true"),
+        ("tiered", 4, "false", "one of false | true"),
+        ("timestamp_ahead_max_ms", 1, "3600000", "a whole number from 0 to 9223372036854775807, or none"),
+        ("timestamp_type", 1, "create_time", "one of create_time | log_append_time"),
     ];
-    let configs = TopicConfigs::default();
-    let described = configs.describe(&configs).map(|config| {
-        assert_eq!(config.source, ConfigSource::Default);
-        (config.key.as_str(), config.value.to_string(), config.key.kind().to_string())
-    });
-    let documented = documented.map(|(key, value, kind)| (key, value.to_owned(), kind.to_owned()));
-    assert_eq!(described.collect::<Vec<_>>(), documented);
+    let none = TopicConfigs::default();
+    for (name, version, default, allowed) in released {
+        let key = TopicConfigKey::from_key(name).expect(name);
+        let config = none.in_force(key, &none);
+        assert_eq!(key.cluster_version(), ClusterVersion::new(version), "{key}");
+        assert_eq!((config.value.to_string().as_str(), config.source), (default, ConfigSource::Default), "{key}");
+        assert_eq!(key.kind().to_string(), allowed, "{key}");
+    }
+    for key in TopicConfigKey::ALL.iter().filter(|key| released.iter().all(|(name, ..)| *name != key.as_str())) {
+        assert!(key.cluster_version() > ClusterVersion::FOURTH, "released brokers refuse {key}");
+    }
 }
 
 #[test]

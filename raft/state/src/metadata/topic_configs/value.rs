@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// Ratios are stored in millionths, so this value represents the ratio 1.
-const MILLION: u32 = 1_000_000;
+pub(super) const MILLION: u32 = 1_000_000;
 
 /// Maximum number of decimal places in a ratio.
 const DECIMALS: usize = 6;
