@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidelog_kafka::codec::{alter_configs, create_topics, describe_configs, incremental_alter_configs};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, RecordHeader};
-use tidelog_raft::metadata::{TopicConfigKey, canonical_config};
+use tidelog_raft::metadata::TopicConfigKey;
 
 use super::client::{Client, create, errors, produce, start};
 
@@ -130,7 +130,7 @@ async fn a_value_of_kafka_is_read_back_as_written_and_the_nearest_valid_one_appl
         assert_eq!(errors(&client.call(alter("t", &[(name, Some(value))])).await), [0; 0], "{name}={value}");
         assert_eq!(values(&mut client).await[name], value);
         let state = broker.node().metadata().state().borrow().clone();
-        let key = TopicConfigKey::from_key(&canonical_config(name.to_owned(), None).key).unwrap();
+        let key = TopicConfigKey::from_name(name).unwrap();
         let topic = state.topics().find(|topic| topic.name.as_str() == "t").unwrap();
         assert_eq!(topic.configs.get(key).unwrap().to_string(), expected);
     }

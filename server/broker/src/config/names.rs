@@ -1,6 +1,6 @@
 //! Aliases of config keys: spellings with dots or hyphens, and Kafka's names.
 
-use tidelog_raft::metadata::{TopicConfigKey, canonical_config};
+use tidelog_raft::metadata::TopicConfigKey;
 
 use super::table::BrokerConfigKey;
 
@@ -16,14 +16,14 @@ const ALIASES: [(&str, BrokerConfigKey); 5] = [
     ("log_dirs", BrokerConfigKey::DataDir),
 ];
 
-/// Kafka's broker configs that set a default for all topics.
-const TOPIC_ALIASES: [(&str, TopicConfigKey); 6] = [
-    ("log_cleanup_policy", TopicConfigKey::CleanupPolicy),
-    ("log_retention_bytes", TopicConfigKey::RetentionBytes),
-    ("log_retention_ms", TopicConfigKey::RetentionMs),
-    ("log_roll_ms", TopicConfigKey::SegmentMs),
-    ("log_segment_bytes", TopicConfigKey::SegmentBytes),
-    ("message_max_bytes", TopicConfigKey::BatchBytesMax),
+/// The defaults of topics that can also be set by their names among Kafka's broker configs, such as `log.roll.ms`.
+const WITH_BROKER_NAME: [TopicConfigKey; 6] = [
+    TopicConfigKey::BatchBytesMax,
+    TopicConfigKey::CleanupPolicy,
+    TopicConfigKey::RetentionBytes,
+    TopicConfigKey::RetentionMs,
+    TopicConfigKey::SegmentBytes,
+    TopicConfigKey::SegmentMs,
 ];
 
 /// The config that a name resolves to.
@@ -38,12 +38,12 @@ pub(super) enum Named {
 pub(super) fn find(name: &str) -> Option<Named> {
     let name = name.trim().to_ascii_lowercase();
     if let Some(key) = name.strip_prefix(TOPIC_PREFIX) {
-        let canonical = canonical_config(key.to_owned(), None);
-        return TopicConfigKey::from_key(&canonical.key).map(Named::Topic);
+        return TopicConfigKey::from_name(key).map(Named::Topic);
     }
     let folded = name.replace(['.', '-'], "_");
     let broker = || ALIASES.iter().find(|(alias, _)| *alias == folded).map(|(_, key)| *key);
-    let topic = || TOPIC_ALIASES.iter().find(|(alias, _)| *alias == folded).map(|(_, key)| Named::Topic(*key));
+    let is_named = |key: &TopicConfigKey| key.kafka().is_some_and(|kafka| kafka.broker.replace('.', "_") == folded);
+    let topic = || WITH_BROKER_NAME.into_iter().find(is_named).map(Named::Topic);
     BrokerConfigKey::from_key(&folded).or_else(broker).map(Named::Broker).or_else(topic)
 }
 
@@ -61,6 +61,7 @@ mod tests {
             ("topic.retention_ms", Named::Topic(TopicConfigKey::RetentionMs)),
             ("topic.max.message.bytes", Named::Topic(TopicConfigKey::BatchBytesMax)),
             ("log.retention.ms", Named::Topic(TopicConfigKey::RetentionMs)),
+            ("log_roll_ms", Named::Topic(TopicConfigKey::SegmentMs)),
         ] {
             assert_eq!(find(name), Some(expected), "{name}");
         }

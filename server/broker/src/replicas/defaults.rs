@@ -294,34 +294,5 @@ fn value(key: TopicConfigKey, configs: &TopicConfigs) -> ConfigValue {
 
 /// Ranks the value of `key` by how much data it keeps; `None` if the config makes no record due for deletion.
 fn keeps(key: TopicConfigKey, configs: &TopicConfigs) -> Option<u64> {
-    use TopicConfigKey as Key;
-    let value = value(key, configs);
-    match key {
-        Key::DeleteRetentionMs
-        | Key::MinCompactionLagMs
-        | Key::QueueHoldMaxMs
-        | Key::RetentionBytes
-        | Key::RetentionMs
-        | Key::TierKeepDeletedMs => Some(if let ConfigValue::Number(limit) = value { limit } else { u64::MAX }),
-        Key::CleanupPolicy => Some(match value {
-            ConfigValue::Word("delete") => 2,
-            ConfigValue::Word("compact") => 1,
-            _ => 0,
-        }),
-        Key::FlushMode => Some(u64::from(value == ConfigValue::Word("commit"))),
-        Key::TierSkipDamagedCopy => Some(u64::from(value == ConfigValue::Word("false"))),
-        Key::BatchBytesMax
-        | Key::DecompressedBatchBytesMax
-        | Key::HeadersMax
-        | Key::IndexIntervalBytes
-        | Key::LocalRetentionBytes
-        | Key::LocalRetentionMs
-        | Key::MaxCompactionLagMs
-        | Key::MinCleanableDirtyRatio
-        | Key::SegmentBytes
-        | Key::SegmentMs
-        | Key::Tiered
-        | Key::TimestampAheadMaxMs
-        | Key::TimestampType => None,
-    }
+    key.keeps(value(key, configs))
 }

@@ -12,7 +12,7 @@ use tidelog_broker::queues::share;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_raft::metadata::{ClusterVersion, KafkaConfig, Topic, TopicConfigKey};
+use tidelog_raft::metadata::{ClusterVersion, KafkaConfig, KafkaValues, Topic, TopicConfigKey};
 use tokio::time::{Instant, timeout_at};
 
 use super::items::{distinct, serve_each};
@@ -177,7 +177,7 @@ fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Chan
     for config in &asked.configs {
         changes.extend(self::changes(call, topic, &config.name, config.value.as_deref())?);
     }
-    let shared = described_configs::shared_keys().map(TopicConfigKey::as_str);
+    let shared = TopicConfigKey::shared_with_kafka().map(|(key, _)| key.as_str());
     for name in shared.chain(KafkaConfig::all().map(KafkaConfig::name)) {
         // A tool that predates tiered storage must not stop the uploads.
         if name == tiering::ENABLE && current(call, topic).is_some_and(|topic| topic.configs.is_tiered()) {
@@ -219,7 +219,8 @@ pub(super) async fn alter(
 
 /// Converts an operation: set (0), delete (1), append (2) or subtract (3).
 fn operation(call: &Call, topic: &str, config: &incremental_alter_configs::AlterableConfig) -> Changes {
-    let is_list = config.name == "cleanup.policy"
+    let is_list = TopicConfigKey::shared_with_kafka()
+        .any(|(_, kafka)| kafka.values == KafkaValues::List && kafka.topic == config.name)
         || KafkaConfig::from_name(&config.name).is_some_and(KafkaConfig::lists_replicas);
     let value = match config.config_operation {
         0 => config.value.clone(),

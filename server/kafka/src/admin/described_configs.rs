@@ -6,8 +6,7 @@ use tidelog_broker::queues::share::configs::InForce;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::AccessMode;
-use tidelog_raft::metadata::TopicConfigKey::{self, *};
-use tidelog_raft::metadata::{ConfigKind, KafkaConfig, Topic, TopicConfigs};
+use tidelog_raft::metadata::{ConfigKind, KafkaConfig, KafkaValues, Topic, TopicConfigKey, TopicConfigs};
 
 use super::tiering;
 use crate::codec::describe_configs::DescribeConfigsResourceResult as Described;
@@ -28,40 +27,18 @@ const FROM_BROKER: i8 = 4;
 const FROM_DEFAULT: i8 = 5;
 const FROM_GROUP: i8 = 8;
 
-/// The topic configs that Kafka has too, each with its name for a topic, its name for a broker, and its type.
-const SHARED: [(TopicConfigKey, &str, &str, i8); 13] = [
-    (BatchBytesMax, "max.message.bytes", "message.max.bytes", INT),
-    (CleanupPolicy, "cleanup.policy", "log.cleanup.policy", LIST),
-    (DeleteRetentionMs, "delete.retention.ms", "log.cleaner.delete.retention.ms", LONG),
-    (IndexIntervalBytes, "index.interval.bytes", "log.index.interval.bytes", INT),
-    (MaxCompactionLagMs, "max.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms", LONG),
-    (MinCleanableDirtyRatio, "min.cleanable.dirty.ratio", "log.cleaner.min.cleanable.ratio", DOUBLE),
-    (MinCompactionLagMs, "min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms", LONG),
-    (RetentionBytes, "retention.bytes", "log.retention.bytes", LONG),
-    (RetentionMs, "retention.ms", "log.retention.ms", LONG),
-    (SegmentBytes, "segment.bytes", "log.segment.bytes", INT),
-    (SegmentMs, "segment.ms", "log.roll.ms", LONG),
-    (TimestampAheadMaxMs, "message.timestamp.after.max.ms", "log.message.timestamp.after.max.ms", LONG),
-    (TimestampType, "message.timestamp.type", "log.message.timestamp.type", STRING),
-];
-
-/// Lists the keys of the topic configs that Kafka has too.
-pub(super) fn shared_keys() -> impl Iterator<Item = TopicConfigKey> {
-    SHARED.iter().map(|(key, ..)| *key)
-}
-
 /// Describes a topic. Tidelog's own configs are marked as read-only, so that tools do not copy them to Kafka, which
 /// refuses names that it does not know.
 pub(super) fn of_topic(node: &Node, topic: &Topic) -> Vec<Described> {
     let (defaults, replicas) = (node.defaults(), topic.replicas_each());
     let can_tier = tiering::is_available(node, Some(topic));
     // Old tools send back all that they have read, which the cluster must be able to store.
-    let needs_store = |key| matches!(key, TierKeepDeletedMs | TierSkipDamagedCopy);
+    let needs_store = |key| matches!(key, TopicConfigKey::TierKeepDeletedMs | TopicConfigKey::TierSkipDamagedCopy);
     let is_listed = |key: TopicConfigKey| !tiering::has_kafka_name(key) && (can_tier || !needs_store(key));
     let own = topic.configs.describe(&defaults.topic).filter(|config| is_listed(config.key)).map(|config| {
         let key = config.key;
-        if let Some((_, name, _, config_type)) = SHARED.iter().find(|(shared, ..)| *shared == key) {
-            let described = shared(key, config.into(), name, *config_type);
+        if let Some(kafka) = key.kafka() {
+            let described = shared(key, config.into(), kafka.topic, kafka.values);
             let Some(written) = topic.configs.written(key) else { return described };
             let documentation = Some(format!("{} The value in force is {}.", key.description(), config.value));
             return Described { value: Some(written.to_owned()), documentation, ..described };
@@ -108,9 +85,9 @@ pub(super) fn of_broker(node: &Node) -> Vec<Described> {
         let described = converted(config.clone(), config_type, key.description());
         all.extend(names.iter().map(|name| Described { name: (*name).to_owned(), ..described.clone() }));
     }
-    all.extend(SHARED.iter().map(|(key, _, name, config_type)| {
-        let config = TopicConfigs::default().in_force(*key, &node.defaults().topic);
-        Described { read_only: true, ..shared(*key, config.into(), name, *config_type) }
+    all.extend(TopicConfigKey::shared_with_kafka().map(|(key, kafka)| {
+        let config = TopicConfigs::default().in_force(key, &node.defaults().topic);
+        Described { read_only: true, ..shared(key, config.into(), kafka.broker, kafka.values) }
     }));
     let brokers = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);
     let replicas = node.config.default_replication_factor.min(brokers);
@@ -171,10 +148,18 @@ fn converted(config: v1::Config, config_type: i8, description: &str) -> Describe
     }
 }
 
-fn shared(key: TopicConfigKey, config: v1::Config, name: &str, config_type: i8) -> Described {
+/// Describes a topic config that Kafka has too, with its value as Kafka writes it.
+fn shared(key: TopicConfigKey, config: v1::Config, name: &str, values: KafkaValues) -> Described {
+    let config_type = match values {
+        KafkaValues::Int => INT,
+        KafkaValues::Long | KafkaValues::LongOrMinusOne | KafkaValues::LongOrNegative => LONG,
+        KafkaValues::Double => DOUBLE,
+        KafkaValues::List => LIST,
+        KafkaValues::Text => STRING,
+    };
     let described = converted(config, config_type, key.description());
     let value = described.value.map(|value| match value.as_str() {
-        "none" if matches!(key, RetentionBytes | RetentionMs) => "-1".to_owned(),
+        "none" if matches!(values, KafkaValues::LongOrMinusOne | KafkaValues::LongOrNegative) => "-1".to_owned(),
         "none" => i64::MAX.to_string(),
         "create_time" => "CreateTime".to_owned(),
         "log_append_time" => "LogAppendTime".to_owned(),

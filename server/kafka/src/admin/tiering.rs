@@ -9,13 +9,6 @@ pub(super) const ENABLE: &str = "remote.storage.enable";
 /// A local retention that equals the topic's, so that the brokers keep all records.
 const LIKE_RETENTION: &str = "-2";
 
-/// Each name in Kafka, with the config that it sets.
-const COUNTERPARTS: [(&str, TopicConfigKey); 3] = [
-    ("local.retention.bytes", TopicConfigKey::LocalRetentionBytes),
-    ("local.retention.ms", TopicConfigKey::LocalRetentionMs),
-    (ENABLE, TopicConfigKey::Tiered),
-];
-
 /// Checks whether the configs take effect for a topic; `None` stands for a new one.
 pub(super) fn is_available(node: &Node, topic: Option<&Topic>) -> bool {
     let state = node.metadata.state().borrow().clone();
@@ -26,12 +19,12 @@ pub(super) fn is_available(node: &Node, topic: Option<&Topic>) -> bool {
 
 /// Checks whether a config of Tidelog is described only under Kafka's name.
 pub(super) fn has_kafka_name(key: TopicConfigKey) -> bool {
-    COUNTERPARTS.iter().any(|(_, own)| *own == key)
+    TopicConfigKey::shared_with_kafka_tiering().any(|(own, _)| own == key)
 }
 
 /// Makes checked changes of Kafka's configs change their counterparts, unless the request names those too.
 pub(super) fn translate(changes: &mut Vec<v1::ConfigChange>) {
-    for (name, key) in COUNTERPARTS {
+    for (key, name) in TopicConfigKey::shared_with_kafka_tiering() {
         let Some(stored_key) = KafkaConfig::from_name(name).map(KafkaConfig::key) else { continue };
         let Some(stored) = changes.iter_mut().rfind(|change| change.key == stored_key) else { continue };
         let value = stored.value.as_deref().map(|value| match value.parse::<i64>() {
@@ -49,7 +42,7 @@ pub(super) fn translate(changes: &mut Vec<v1::ConfigChange>) {
 
 /// Returns the counterpart that describes a config of Kafka, with its value as Kafka writes it.
 pub(super) fn in_force(node: &Node, topic: &Topic, config: KafkaConfig) -> Option<(TopicConfigKey, v1::Config)> {
-    let (_, key) = COUNTERPARTS.into_iter().find(|(name, _)| *name == config.name())?;
+    let (key, _) = TopicConfigKey::shared_with_kafka_tiering().find(|(_, name)| *name == config.name())?;
     if key != TopicConfigKey::Tiered && !topic.configs.is_tiered() && topic.configs.get(key).is_none() {
         return None;
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_raft::metadata::{
-    ClusterVersion, ConfigKind, KafkaConfig, ORDINARY_BATCH_BYTES_MAX, TopicConfigKey, TopicConfigs, canonical_config,
+    ClusterVersion, ConfigKind, KafkaConfig, KafkaValues, ORDINARY_BATCH_BYTES_MAX, TopicConfigKey, TopicConfigs,
 };
 
 use crate::call::shortened;
@@ -60,7 +60,7 @@ pub fn change(
     if let Some(config) = KafkaConfig::from_name(name) {
         return without_counterpart(cluster_version, topic, config, value);
     }
-    let Some(key) = TopicConfigKey::from_key(&canonical_config(name.to_owned(), None).key) else {
+    let Some(key) = TopicConfigKey::from_name(name) else {
         return Ok(value.map(|value| v1::ConfigChange { key: name.to_owned(), value: Some(value.to_owned()) }));
     };
     // The cluster cannot store this config yet, so it has its default, which is Kafka's.
@@ -118,15 +118,12 @@ fn nearest(version: ClusterVersion, topic: &str, key: TopicConfigKey, value: &st
         ConfigKind::Number { min, max } | ConfigKind::NumberOrNone { min, max } => (min, max),
     };
     let number = value.parse::<i64>().ok()?;
-    if key == TopicConfigKey::RetentionBytes && number < 0 {
+    let in_kafka = key.kafka().map(|kafka| kafka.values);
+    if in_kafka == Some(KafkaValues::LongOrNegative) && number < 0 {
         return Some("none".to_owned());
     }
     let number = u64::try_from(number).ok()?;
-    let is_wider_in_kafka = matches!(
-        key,
-        TopicConfigKey::BatchBytesMax | TopicConfigKey::IndexIntervalBytes | TopicConfigKey::SegmentBytes
-    );
-    let used = if is_wider_in_kafka { number.clamp(min, max) } else { number };
+    let used = if in_kafka == Some(KafkaValues::Int) { number.clamp(min, max) } else { number };
     if used != number {
         tracing::info!(topic, config = %key, asked = number, used, "topic config limited to its range");
     }
