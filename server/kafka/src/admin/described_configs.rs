@@ -6,9 +6,12 @@ use tidelog_broker::queues::share::configs::InForce;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::AccessMode;
-use tidelog_raft::metadata::{ConfigKind, KafkaConfig, KafkaValues, Topic, TopicConfigKey, TopicConfigs};
+use tidelog_raft::metadata::{
+    ClusterVersion, ConfigKind, KafkaConfig, KafkaValues, Topic, TopicConfigKey, TopicConfigs,
+};
 
 use super::tiering;
+use super::topic_configs::is_replaced;
 use crate::codec::describe_configs::DescribeConfigsResourceResult as Described;
 use crate::metadata::KAFKA_RELEASE;
 
@@ -30,11 +33,20 @@ const FROM_GROUP: i8 = 8;
 /// Describes a topic. Tidelog's own configs are marked as read-only, so that tools do not copy them to Kafka, which
 /// refuses names that it does not know.
 pub(super) fn of_topic(node: &Node, topic: &Topic) -> Vec<Described> {
-    let (defaults, replicas) = (node.defaults(), topic.replicas_each());
+    let defaults = node.defaults();
+    let replicas = topic.replicas_each();
     let can_tier = tiering::is_available(node, Some(topic));
+
+    // Each name is listed once: a config that is only stored keeps its name until its successor replaces it.
+    let version = node.metadata.state().borrow().cluster_version().unwrap_or(ClusterVersion::FIRST);
+    let only_stored = KafkaConfig::all().filter(|config| !is_replaced(*config, version));
+    let waiting: Vec<_> = only_stored.clone().filter_map(KafkaConfig::successor).collect();
+
     // Old tools send back all that they have read, which the cluster must be able to store.
     let needs_store = |key| matches!(key, TopicConfigKey::TierKeepDeletedMs | TopicConfigKey::TierSkipDamagedCopy);
-    let is_listed = |key: TopicConfigKey| !tiering::has_kafka_name(key) && (can_tier || !needs_store(key));
+    let is_listed = |key: TopicConfigKey| {
+        !tiering::has_kafka_name(key) && !waiting.contains(&key) && (can_tier || !needs_store(key))
+    };
     let own = topic.configs.describe(&defaults.topic).filter(|config| is_listed(config.key)).map(|config| {
         let key = config.key;
         if let Some(kafka) = key.kafka() {
@@ -46,7 +58,8 @@ pub(super) fn of_topic(node: &Node, topic: &Topic) -> Vec<Described> {
         let config_type = if matches!(key.kind(), ConfigKind::Number { .. }) { LONG } else { STRING };
         Described { read_only: true, ..converted(config.into(), config_type, key.description()) }
     });
-    let of_kafka = KafkaConfig::all().map(|config| {
+
+    let of_kafka = only_stored.map(|config| {
         if can_tier && let Some((key, own)) = tiering::in_force(node, topic, config) {
             return Described { name: config.name().to_owned(), ..converted(own, type_of(config), key.description()) };
         }
@@ -92,7 +105,8 @@ pub(super) fn of_broker(node: &Node) -> Vec<Described> {
     let brokers = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);
     let replicas = node.config.default_replication_factor.min(brokers);
     let unprefixed = ["compression.type", "min.insync.replicas", "unclean.leader.election.enable"];
-    let unprefixed = unprefixed.into_iter().filter_map(KafkaConfig::from_name);
+    let unprefixed =
+        unprefixed.into_iter().filter_map(KafkaConfig::from_name).filter(|config| config.successor().is_none());
     all.extend(unprefixed.map(|config| fixed(config.name(), default_of(config, replicas), type_of(config))));
     all.push(fixed("delete.topic.enable", "true".to_owned(), BOOLEAN));
     all.push(fixed("inter.broker.protocol.version", KAFKA_RELEASE.0.to_owned(), STRING));

@@ -57,7 +57,7 @@ pub fn change(
     value: Option<&str>,
 ) -> Result<Option<v1::ConfigChange>, Failure> {
     let (topic, value) = (shortened(topic), value.map(str::trim));
-    if let Some(config) = KafkaConfig::from_name(name) {
+    if let Some(config) = KafkaConfig::from_name(name).filter(|config| !is_replaced(*config, cluster_version)) {
         return without_counterpart(cluster_version, topic, config, value);
     }
     let Some(key) = TopicConfigKey::from_name(name) else {
@@ -69,6 +69,11 @@ pub fn change(
     }
     let value = value.map(|value| nearest(cluster_version, topic, key, value).unwrap_or_else(|| value.to_owned()));
     Ok(Some(v1::ConfigChange { key: key.to_string(), value }))
+}
+
+/// Checks whether the name of a config that was only stored now stands for a config of Tidelog.
+pub(super) fn is_replaced(config: KafkaConfig, cluster_version: ClusterVersion) -> bool {
+    config.successor().is_some_and(|key| key.cluster_version() <= cluster_version)
 }
 
 /// Converts a change of a config that is only stored.

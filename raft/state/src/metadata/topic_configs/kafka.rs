@@ -5,6 +5,7 @@
 
 use std::ops::RangeInclusive;
 
+use super::TopicConfigKey;
 use crate::metadata::ClusterVersion;
 
 /// In a command, the key of such a config is this prefix and its name.
@@ -24,7 +25,7 @@ const FROM_ZERO: Values = Values::Numbers(0..=i64::MAX);
 const CODECS: Values = Values::Words(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]);
 
 /// The name of each config, the value that describes what Tidelog does, and the values that Kafka takes. Snapshots name
-/// a config by its position, so new rows go to the end.
+/// a config by its position, so new rows go to the end, and a row stays even if its config gets a counterpart.
 static CONFIGS: [(&str, &str, Values); 28] = [
     ("compression.gzip.level", "-1", Values::Words(&["-1", "1", "2", "3", "4", "5", "6", "7", "8", "9"])),
     ("compression.lz4.level", "9", Values::Numbers(1..=17)),
@@ -78,7 +79,7 @@ impl KafkaConfig {
     pub const MIN_INSYNC_REPLICAS: Self = Self(14);
 
     /// Lists all configs.
-    pub fn all() -> impl Iterator<Item = Self> {
+    pub fn all() -> impl Iterator<Item = Self> + Clone {
         (0..CONFIGS.len()).map(Self)
     }
 
@@ -122,6 +123,13 @@ impl KafkaConfig {
     #[must_use]
     pub const fn cluster_version(self) -> ClusterVersion {
         if self.0 < ROWS_OF_THIRD_VERSION { ClusterVersion::THIRD } else { ClusterVersion::FIFTH }
+    }
+
+    /// Returns the config of Tidelog that has since taken this name, if any. It replaces this config from its own
+    /// cluster version on.
+    #[must_use]
+    pub fn successor(self) -> Option<TopicConfigKey> {
+        TopicConfigKey::shared_with_kafka().find(|(_, kafka)| kafka.topic == self.name()).map(|(key, _)| key)
     }
 
     /// Checks whether the config lists the replicas whose moves are throttled.
