@@ -29,6 +29,7 @@ pub mod definitions {
     pub use tidelog_broker::schedules::definition::{canonical_schedule, check_task_size, next_ticks};
     pub use tidelog_raft::metadata::{
         ORDINARY_BATCH_BYTES_MAX, QueueConfigs, TopicConfigs, canonical_config, canonical_queue_config,
+        dead_letter_configs,
     };
 }
 

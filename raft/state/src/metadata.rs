@@ -112,7 +112,8 @@ pub use topic::{DeletedTopic, INTERNAL_PREFIX, METADATA_LOG, METADATA_TOPIC_ID, 
 pub use topic_configs::{
     ConfigInForce, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, KafkaName, KafkaValues,
     ORDINARY_BATCH_BYTES_MAX, QuantityRule, RESTORING, TOPIC_BATCH_BYTES_MAX, TopicConfigError, TopicConfigKey,
-    TopicConfigs, TopicSettings, annotated_quantity, canonical_config, is_restoring, nearest, parse_quantity,
+    TopicConfigs, TopicSettings, annotated_quantity, canonical_config, dead_letter_configs, is_restoring, nearest,
+    parse_quantity,
 };
 
 pub use crate::stored::StoredError;

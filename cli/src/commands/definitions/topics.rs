@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tidelog_client::{ConfigChange, NewTopic, TopicName};
 use tidelog_proto::queue::DLQ_SUFFIX;
+use tidelog_server::definitions::dead_letter_configs;
 
 use super::configs::{self, Settings, Wanted};
 use super::current::{self, Current};
@@ -15,10 +16,6 @@ use crate::views::queues::NONE;
 
 /// The config that limits how long queues keep records beyond retention.
 pub(super) const HOLD_MAX: &str = "queue_hold_max_ms";
-
-/// The `batch_bytes_max` of a dead-letter topic, and that of one whose source accepts still larger batches.
-const LETTER_BYTES_MAX: u64 = 8_323_072;
-const LARGE_LETTER_BYTES_MAX: u64 = 17_760_256;
 
 pub(super) fn plan(file: &file::File, current: &mut Current, plan: &mut Plan) {
     let of_dead_letters = dead_letter_topics(file, current);
@@ -78,16 +75,7 @@ fn batch_bytes_max(name: &file::Text, file: &file::File, current: &Current) -> O
 
 /// Returns the configs with which brokers create a dead-letter topic, so that no default refuses or removes a letter.
 fn safeguards(source_bytes_max: u64) -> Configs {
-    let bytes_max = if source_bytes_max > LETTER_BYTES_MAX { LARGE_LETTER_BYTES_MAX } else { LETTER_BYTES_MAX };
-    let configs = [
-        ("retention_ms", "2592000000"),
-        ("retention_bytes", "none"),
-        ("batch_bytes_max", &bytes_max.to_string()),
-        ("headers_max", "4096"),
-        ("timestamp_ahead_max_ms", "none"),
-        ("cleanup_policy", "delete"),
-    ];
-    configs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    dead_letter_configs(source_bytes_max).iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
 }
 
 /// Adds the safeguards that the file does not set. A longer retention of the cluster stays.

@@ -10,11 +10,13 @@
 //! | `value` | values and their text form |
 //! | `settings` | conversion of effective configs to settings of the log and of produce requests |
 //! | `restoring` | the configs of a topic that is being restored |
+//! | `dead_letters` | the configs of a new dead-letter topic |
 //! | `error` | errors |
 //! | `nearest` | suggestions for misspelled names |
 //! | `quantity` | numbers with units, such as `7d` |
 //! | `spelling` | alternative names and values, such as those of Kafka |
 
+mod dead_letters;
 mod error;
 mod field;
 mod kafka;
@@ -30,6 +32,7 @@ mod table;
 mod tests;
 mod value;
 
+pub use dead_letters::dead_letter_configs;
 pub use error::TopicConfigError;
 pub use field::FlushMode;
 pub use kafka::KafkaConfig;

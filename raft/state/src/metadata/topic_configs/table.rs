@@ -15,7 +15,7 @@ const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 const SECOND_MS: u64 = 1000;
 const HOUR_MS: u64 = 60 * 60 * SECOND_MS;
-const DAY_MS: u64 = 24 * HOUR_MS;
+pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// The default upper bound for numeric configs. It is half the `u64` range, so that adding two values cannot overflow.
 const NUMBER_MAX: u64 = i64::MAX.unsigned_abs();
@@ -28,7 +28,7 @@ pub const ORDINARY_BATCH_BYTES_MAX: u64 = 8 * MIB - 64 * KIB;
 
 /// The default and the highest value of the config `headers_max`. Kafka has no such limit, and frameworks add headers with
 /// each retry. The size of a batch bounds the work.
-const HEADERS_MAX: u64 = 4096;
+pub(super) const HEADERS_MAX: u64 = 4096;
 
 /// Defines [`TopicConfigKey`] and [`TopicSettings`] from one table, which is ordered by key.
 ///

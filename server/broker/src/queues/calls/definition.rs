@@ -11,8 +11,8 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_QUEUE, DLQ_SUFFIX};
 use tidelog_raft::metadata::{
-    ClusterVersion, MetadataCommand, MetadataOutcome, MetadataState, ORDINARY_BATCH_BYTES_MAX, PutQueue, QUEUE_CONFIGS,
-    Queue, QueueConfigKey, QueueConfigs, TOPIC_BATCH_BYTES_MAX, Topic, canonical_queue_config,
+    ClusterVersion, ConfigValue, MetadataCommand, MetadataOutcome, MetadataState, PutQueue, QUEUE_CONFIGS, Queue,
+    QueueConfigKey, QueueConfigs, Topic, TopicConfigKey, canonical_queue_config, dead_letter_configs,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -36,9 +36,6 @@ use crate::reply_error::{CallError, overloaded};
 
 /// How long a call waits for an unknown queue to appear, because this broker's metadata may lag behind.
 const METADATA_LAG_MAX: Duration = Duration::from_secs(1);
-
-/// How long dead letters are kept by default, in milliseconds.
-const DEAD_LETTER_RETENTION_MS: &str = "2592000000";
 
 /// Authorizes an operation on a queue, and returns the queue.
 pub async fn permitted<P: Permission<Target = GroupId>>(
@@ -367,21 +364,14 @@ async fn dead_letter_topic(node: &Node, access: &Access, name: &str, source: &To
         }
         return Ok(topic_id);
     }
-    let is_large = u64::from(node.defaults().settings(&source.configs).batch_bytes_max) > ORDINARY_BATCH_BYTES_MAX;
-    let batch_bytes_max = if is_large { TOPIC_BATCH_BYTES_MAX } else { ORDINARY_BATCH_BYTES_MAX };
-    // No default may refuse or remove a dead letter. It is stored uncompressed, so it can be larger than its batch was.
-    let configs = [
-        ("retention_ms", DEAD_LETTER_RETENTION_MS),
-        ("retention_bytes", "none"),
-        ("batch_bytes_max", &batch_bytes_max.to_string()),
-        ("headers_max", "4096"),
-        ("timestamp_ahead_max_ms", "none"),
-        ("cleanup_policy", "delete"),
-    ];
-    // A restore knows within a minute that a job is settled, so its dead letter must be uploaded as soon.
-    let tiering = [("tiered", "true"), ("segment_ms", "60000")].into_iter().filter(|_| source.configs.is_tiered());
-    let configs = configs.into_iter().chain(tiering);
-    let configs = configs.map(|(key, value)| v1::NewConfig { key: key.to_owned(), value: value.to_owned() });
+
+    let mut configs = dead_letter_configs(node.defaults().settings(&source.configs).batch_bytes_max.into());
+    if source.configs.is_tiered() {
+        // A restore knows within a minute that a job is settled, so its dead letter must be uploaded as soon.
+        configs.push((TopicConfigKey::Tiered, ConfigValue::Word("true")));
+        configs.push((TopicConfigKey::SegmentMs, ConfigValue::Number(60_000)));
+    }
+    let configs = configs.iter().map(|(key, value)| v1::NewConfig { key: key.to_string(), value: value.to_string() });
     let topic = v1::NewTopic {
         name: name.to_owned(),
         partition_count: Some(1),
