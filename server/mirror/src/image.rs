@@ -23,7 +23,7 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
 use tidelog_proto::security::Name;
 use tidelog_proto::security::crypto::sha256;
-use tidelog_raft::metadata::{MetadataState, Topic};
+use tidelog_raft::metadata::{ConfigValue, MetadataState, TOPIC_BATCH_BYTES_MAX, Topic, TopicConfigKey};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The largest part, which still fits into a batch.
@@ -38,12 +38,12 @@ const RENEW_AFTER: Duration = Duration::from_secs(600);
 /// How often the leader looks for parts whose queue or standby is gone.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
 
-const CONFIGS: [(&str, &str); 5] = [
-    ("batch_bytes_max", "17760256"),
-    ("cleanup_policy", "compact"),
-    ("delete_retention_ms", "3600000"),
-    ("flush_mode", "commit"),
-    ("segment_bytes", "33554432"),
+const CONFIGS: [(TopicConfigKey, ConfigValue); 5] = [
+    (TopicConfigKey::BatchBytesMax, ConfigValue::Number(TOPIC_BATCH_BYTES_MAX)),
+    (TopicConfigKey::CleanupPolicy, ConfigValue::Word("compact")),
+    (TopicConfigKey::DeleteRetentionMs, ConfigValue::Number(60 * 60 * 1000)),
+    (TopicConfigKey::FlushMode, ConfigValue::Word("commit")),
+    (TopicConfigKey::SegmentBytes, ConfigValue::Number(32 * 1024 * 1024)),
 ];
 
 const PRODUCER: ProducerSettings = ProducerSettings {

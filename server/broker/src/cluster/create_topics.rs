@@ -3,6 +3,7 @@
 //! The response waits up to 10 s until the new partitions have leaders, so that clients without retries can produce at
 //! once.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -67,11 +68,11 @@ pub async fn create_assigned_topics(
 pub fn create_internal<'a>(
     node: &'a Node,
     name: TopicName,
-    configs: &[(&str, &str)],
+    configs: &[(impl Display, impl Display)],
 ) -> BoxFuture<'a, Result<(), v1::Error>> {
     const REPLICAS: u32 = 3;
     let configs: Vec<_> =
-        configs.iter().map(|&(key, value)| v1::NewConfig { key: key.into(), value: value.into() }).collect();
+        configs.iter().map(|(key, value)| v1::NewConfig { key: key.to_string(), value: value.to_string() }).collect();
     Box::pin(async move {
         let brokers = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);
         let plan = TopicPlan {

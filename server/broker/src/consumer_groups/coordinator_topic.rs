@@ -9,7 +9,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{COORDINATOR_TOPIC, GroupId};
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, TopicName};
 use tidelog_raft::coordinator::ConsumerGroup;
-use tidelog_raft::metadata::{MetadataCommand, MetadataState, MirrorError, ShareGroup, Topic};
+use tidelog_raft::metadata::{MetadataCommand, MetadataState, MirrorError, ShareGroup, Topic, TopicConfigKey};
 use tidelog_raft::{Leadership, ProduceError, ReplicatedLog as _};
 
 use crate::access::Access;
@@ -36,7 +36,8 @@ const SEGMENT_BYTES: u32 = 16 * 1024 * 1024;
 pub(crate) async fn create(node: &Node) -> Result<(), v1::Error> {
     let Ok(name) = TopicName::new(COORDINATOR_TOPIC) else { return Ok(()) };
     let brokers = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);
-    let configs = vec![v1::NewConfig { key: "segment_bytes".to_owned(), value: SEGMENT_BYTES.to_string() }];
+    let configs =
+        vec![v1::NewConfig { key: TopicConfigKey::SegmentBytes.to_string(), value: SEGMENT_BYTES.to_string() }];
     let plan = TopicPlan {
         permit: &Access::own(&node.plane.gate).topic(&TopicSelector::Name(name), None)?,
         internal: true,

@@ -8,6 +8,7 @@ use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{PartitionId, TopicName};
 use tidelog_proto::security::AUDIT_TOPIC;
+use tidelog_raft::metadata::{ConfigValue, TopicConfigKey};
 use tokio::time::{sleep, timeout};
 
 use crate::clock::now_ms;
@@ -24,13 +25,13 @@ const BATCH_BYTES: usize = 256 * 1024;
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Records stay for 90 days. Any client can cause records, so the size has a limit too.
-const CONFIGS: [(&str, &str); 5] = [
+const CONFIGS: [(TopicConfigKey, ConfigValue); 5] = [
     // A lower default of the cluster would refuse the batches.
-    ("batch_bytes_max", "1048576"),
-    ("retention_ms", "7776000000"),
-    ("retention_bytes", "4294967296"),
-    ("segment_bytes", "16777216"),
-    ("cleanup_policy", "delete"),
+    (TopicConfigKey::BatchBytesMax, ConfigValue::Number(1024 * 1024)),
+    (TopicConfigKey::RetentionMs, ConfigValue::Number(90 * 24 * 60 * 60 * 1000)),
+    (TopicConfigKey::RetentionBytes, ConfigValue::Number(4 * 1024 * 1024 * 1024)),
+    (TopicConfigKey::SegmentBytes, ConfigValue::Number(16 * 1024 * 1024)),
+    (TopicConfigKey::CleanupPolicy, ConfigValue::Word("delete")),
 ];
 
 /// Writes the records of this broker until the node stops.

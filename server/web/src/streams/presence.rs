@@ -17,6 +17,7 @@ use tidelog_broker::replicas::Node;
 use tidelog_client::TopicName;
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_proto::security::PRESENCE_TOPIC;
+use tidelog_raft::metadata::{ConfigValue, TopicConfigKey};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -39,11 +40,11 @@ const ISSUE_DELAY_MAX: Duration = Duration::from_secs(2);
 const KEY_BYTES_MAX: usize = 256;
 const WRITTEN_TOGETHER_MAX: usize = 10_000;
 
-const CONFIGS: [(&str, &str); 4] = [
-    ("batch_bytes_max", "1048576"),
-    ("cleanup_policy", "compact"),
-    ("delete_retention_ms", "86400000"),
-    ("segment_bytes", "16777216"),
+const CONFIGS: [(TopicConfigKey, ConfigValue); 4] = [
+    (TopicConfigKey::BatchBytesMax, ConfigValue::Number(1024 * 1024)),
+    (TopicConfigKey::CleanupPolicy, ConfigValue::Word("compact")),
+    (TopicConfigKey::DeleteRetentionMs, ConfigValue::Number(24 * 60 * 60 * 1000)),
+    (TopicConfigKey::SegmentBytes, ConfigValue::Number(16 * 1024 * 1024)),
 ];
 
 pub(crate) struct Presence {

@@ -4,22 +4,24 @@ use super::{TopicConfigKey, TopicConfigs};
 use crate::metadata::ConfigChange;
 
 /// Permissive topic configs for the duration of a restore, so that no restored record is rejected, changed or deleted.
-/// The configs from the backup replace them once all records are written.
+/// The configs from the backup replace them once all records are written. Released commands write these exact
+/// values, so they do not follow the bounds in the table.
 pub const RESTORING: [(&str, &str); 8] = [
-    ("batch_bytes_max", "8323072"),
-    ("cleanup_policy", "delete"),
-    ("decompressed_batch_bytes_max", "67108864"),
-    ("headers_max", "4096"),
-    ("retention_bytes", "none"),
-    ("retention_ms", "none"),
-    ("timestamp_ahead_max_ms", "none"),
-    ("timestamp_type", "create_time"),
+    (TopicConfigKey::BatchBytesMax.as_str(), "8323072"),
+    (TopicConfigKey::CleanupPolicy.as_str(), "delete"),
+    (TopicConfigKey::DecompressedBatchBytesMax.as_str(), "67108864"),
+    (TopicConfigKey::HeadersMax.as_str(), "4096"),
+    (TopicConfigKey::RetentionBytes.as_str(), "none"),
+    (TopicConfigKey::RetentionMs.as_str(), "none"),
+    (TopicConfigKey::TimestampAheadMaxMs.as_str(), "none"),
+    (TopicConfigKey::TimestampType.as_str(), "create_time"),
 ];
 
 /// Checks whether a topic has these configs. `own` returns the value that is set on the topic itself.
 pub fn is_restoring(own: impl Fn(&str) -> Option<String>) -> bool {
     // A restore raises the size of batches further if the cluster allows that.
-    RESTORING.iter().all(|(key, value)| own(key).is_some_and(|own| own == *value || *key == "batch_bytes_max"))
+    let size_key = TopicConfigKey::BatchBytesMax.as_str();
+    RESTORING.iter().all(|(key, value)| own(key).is_some_and(|own| own == *value || *key == size_key))
 }
 
 impl TopicConfigs {

@@ -5,7 +5,8 @@ use tidelog_proto::ids::TopicId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{
-    MetadataCommand, ORDINARY_BATCH_BYTES_MAX, RESTORING, TOPIC_BATCH_BYTES_MAX, TopicConfigs, canonical_config,
+    MetadataCommand, ORDINARY_BATCH_BYTES_MAX, RESTORING, TOPIC_BATCH_BYTES_MAX, TopicConfigKey, TopicConfigs,
+    canonical_config,
 };
 
 use crate::access::Access;
@@ -88,7 +89,8 @@ async fn enlarge_dead_letter_topics(node: &Node, access: &Access, source: TopicI
             && access.may(Operation::AlterConfigs, Resource::Topic(letters.name.as_str()))
         {
             let permit = access.topic::<AlterTopicConfigs>(&TopicSelector::Name(letters.name.clone()), None)?;
-            let changes = vec![canonical_config("batch_bytes_max".to_owned(), Some(TOPIC_BATCH_BYTES_MAX.to_string()))];
+            let key = TopicConfigKey::BatchBytesMax.to_string();
+            let changes = vec![canonical_config(key, Some(TOPIC_BATCH_BYTES_MAX.to_string()))];
             let command = MetadataCommand::AlterTopicConfigs { topic_id: letters.id, changes };
             change::apply(node, &permit, &command, false).await?;
         }
