@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tidelog_client::{ConfigSource, TopicDescription};
-use tidelog_proto::text::{parse_duration, parse_size};
+use tidelog_server::definitions::{QUEUE_CONFIGS, TopicConfigKey, TopicConfigs, TopicSettings, parse_quantity};
 use tidelog_server::is_restoring;
 
 /// The values of configs, by key.
@@ -30,17 +30,22 @@ pub(crate) struct Cleanup {
 }
 
 impl Limit {
+    /// Parses a value of a topic config. Its bounds are not checked, because a newer broker may allow more.
+    pub(crate) fn of_topic(key: TopicConfigKey, text: &str) -> Option<Self> {
+        Self::parse(text, key.unit())
+    }
+
+    /// Parses a value of a queue config.
+    pub(crate) fn of_queue(key: &str, text: &str) -> Option<Self> {
+        Self::parse(text, QUEUE_CONFIGS.iter().find(|known| known.name == key)?.unit)
+    }
+
     /// Parses a value as brokers print it, or with a unit.
-    pub(crate) fn parse(key: &str, value: &str) -> Option<Self> {
-        let number = match value.trim() {
-            "none" | "-1" => return Some(Self::Unlimited),
-            value if let Ok(number) = value.parse() => number,
-            value if key.ends_with("_ms") => {
-                parse_duration(value, Some(Duration::from_millis(1))).ok()?.as_millis().try_into().ok()?
-            }
-            value => parse_size(value).ok()?,
-        };
-        Some(Self::At(number))
+    fn parse(text: &str, unit: Option<&str>) -> Option<Self> {
+        match text.trim() {
+            "none" | "-1" => Some(Self::Unlimited),
+            text => parse_quantity(text, unit).map(Self::At),
+        }
     }
 }
 
@@ -68,16 +73,16 @@ impl Cleanup {
     }
 
     /// Returns `None` if a config is missing or invalid.
-    pub(crate) fn parse<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
-        let policy = value("cleanup_policy")?.to_lowercase();
-        let limit = |key| Limit::parse(key, value(key)?);
+    pub(crate) fn parse<'a>(value: impl Fn(TopicConfigKey) -> Option<&'a str>) -> Option<Self> {
+        let policy = value(TopicConfigKey::CleanupPolicy)?.to_lowercase();
+        let limit = |key| Limit::of_topic(key, value(key)?);
         Some(Self {
             deletes: policy.contains("delete"),
             compacts: policy.contains("compact"),
-            retention_ms: limit("retention_ms")?,
-            retention_bytes: limit("retention_bytes")?,
-            delete_retention_ms: limit("delete_retention_ms")?,
-            min_compaction_lag_ms: limit("min_compaction_lag_ms")?,
+            retention_ms: limit(TopicConfigKey::RetentionMs)?,
+            retention_bytes: limit(TopicConfigKey::RetentionBytes)?,
+            delete_retention_ms: limit(TopicConfigKey::DeleteRetentionMs)?,
+            min_compaction_lag_ms: limit(TopicConfigKey::MinCompactionLagMs)?,
         })
     }
 
@@ -155,11 +160,11 @@ impl Cleanup {
             (false, _) => "delete",
         };
         Configs::from([
-            ("cleanup_policy".to_owned(), policy.to_owned()),
-            ("retention_ms".to_owned(), self.retention_ms.to_string()),
-            ("retention_bytes".to_owned(), self.retention_bytes.to_string()),
-            ("delete_retention_ms".to_owned(), self.delete_retention_ms.to_string()),
-            ("min_compaction_lag_ms".to_owned(), self.min_compaction_lag_ms.to_string()),
+            (TopicConfigKey::CleanupPolicy.to_string(), policy.to_owned()),
+            (TopicConfigKey::RetentionMs.to_string(), self.retention_ms.to_string()),
+            (TopicConfigKey::RetentionBytes.to_string(), self.retention_bytes.to_string()),
+            (TopicConfigKey::DeleteRetentionMs.to_string(), self.delete_retention_ms.to_string()),
+            (TopicConfigKey::MinCompactionLagMs.to_string(), self.min_compaction_lag_ms.to_string()),
         ])
     }
 
@@ -170,26 +175,34 @@ impl Cleanup {
     }
 }
 
-/// Converts a key as a user has typed it to the key that brokers print.
-pub(crate) fn config_key(typed: &str) -> String {
-    typed.trim().to_lowercase().replace(['.', '-'], "_").trim_start_matches("log_").to_owned()
+/// Returns the effective configs of a topic. One that an older broker lacks has its default. Returns `None` if the user
+/// may not describe the configs, or if a newer broker has a value that this release does not allow.
+pub(crate) fn settings(topic: &TopicDescription) -> Option<TopicSettings> {
+    if topic.configs.is_empty() {
+        return None;
+    }
+    let mut configs = TopicConfigs::default();
+    for &key in TopicConfigKey::ALL {
+        configs.set(key.as_str(), config(topic, key)).ok()?;
+    }
+    Some(configs.settings(&TopicConfigs::default()))
 }
 
-/// Returns the effective value of a config.
-pub(crate) fn config<'a>(topic: &'a TopicDescription, key: &str) -> Option<&'a str> {
-    topic.configs.iter().find(|config| config.key == key)?.value.as_deref()
+/// Returns the effective value of a config, as the broker prints it.
+pub(crate) fn config(topic: &TopicDescription, key: TopicConfigKey) -> Option<&str> {
+    topic.configs.iter().find(|config| config.key == key.as_str())?.value.as_deref()
+}
+
+/// Checks whether the `new` value of a config keeps fewer records than the `old` one. An unknown value keeps fewest.
+pub(crate) fn keeps_less(key: TopicConfigKey, new: Option<&str>, old: Option<&str>) -> bool {
+    let keeps = |text: Option<&str>| key.keeps(key.parse(text?)?);
+    keeps(new) < keeps(old)
 }
 
 /// Returns the configs that are set on the topic itself, without defaults.
 pub(crate) fn own_configs(topic: &TopicDescription) -> Configs {
     let own = topic.configs.iter().filter(|config| config.source == ConfigSource::Topic);
     own.filter_map(|config| Some((config.key.clone(), config.value.clone()?))).collect()
-}
-
-/// Returns the size of the largest batch that a topic accepts.
-pub(crate) fn batch_bytes_max(topic: &TopicDescription) -> Option<u32> {
-    let config = topic.configs.iter().find(|config| config.key == "batch_bytes_max")?;
-    config.value.as_ref()?.parse().ok()
 }
 
 /// Returns a warning if the topic still has the configs that mark a restore in progress.
@@ -202,4 +215,23 @@ pub(crate) fn unfinished_restore(topic: &TopicDescription) -> Option<String> {
             topic.name
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_ranked_in_any_spelling() {
+        for (key, less, more) in [
+            (TopicConfigKey::QueueHoldMaxMs, Some("1h"), Some("3600001")),
+            (TopicConfigKey::QueueHoldMaxMs, Some("3650d"), Some("-1")),
+            (TopicConfigKey::QueueHoldMaxMs, None, Some("0")),
+            (TopicConfigKey::RetentionBytes, Some("1MB"), Some("1MiB")),
+        ] {
+            assert!(keeps_less(key, less, more), "{key}: {less:?}, {more:?}");
+            assert!(!keeps_less(key, more, less), "{key}: {less:?}, {more:?}");
+        }
+        assert!(!keeps_less(TopicConfigKey::SegmentMs, Some("1"), Some("2")));
+    }
 }

@@ -23,13 +23,13 @@ pub mod data_plane {
     pub use tidelog_broker::data_plane::{DataPlane, DiskShortage};
 }
 
-/// The brokers' checks of configs and schedules, for commands that check a file before they change anything.
+/// The brokers' tables and checks of configs and schedules, so that commands read them as brokers do.
 #[doc(hidden)]
 pub mod definitions {
     pub use tidelog_broker::schedules::definition::{canonical_schedule, check_task_size, next_ticks};
     pub use tidelog_raft::metadata::{
-        ORDINARY_BATCH_BYTES_MAX, QueueConfigs, TopicConfigs, canonical_config, canonical_queue_config,
-        dead_letter_configs,
+        ORDINARY_BATCH_BYTES_MAX, QUEUE_CONFIGS, QueueConfigs, TopicConfigKey, TopicConfigs, TopicSettings,
+        canonical_config, canonical_queue_config, dead_letter_configs, parse_quantity,
     };
 }
 

@@ -115,7 +115,7 @@ pub(crate) fn may_be_stricter(key: &str, old: &str, new: &str) -> bool {
     match key {
         "ttl_ms" | "length_max" | "length_bytes_max" | "filter" if new.is_empty() || new == queues::NONE => false,
         "ttl_ms" | "length_max" | "length_bytes_max" | "attempts_max" | "retention_hold_ms" => {
-            Limit::parse(key, new) < Limit::parse(key, old)
+            Limit::of_queue(key, new) < Limit::of_queue(key, old)
         }
         "filter" => new != old,
         "on_expiry" => new != old && new == "drop",

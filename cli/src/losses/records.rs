@@ -7,11 +7,12 @@ use std::ops::Range;
 
 use serde_json::json;
 use tidelog_client::{Admin, AdminError, Client, ClusterConfig, ConfigChange, Offset, TopicDescription};
+use tidelog_server::definitions::TopicConfigKey;
 
 use super::{Loss, Losses, readers};
 use crate::records::clock::now_ms;
 use crate::terminal::{ByteCount, Counted, listed};
-use crate::topic_configs::{Cleanup, Limit, config, config_key};
+use crate::topic_configs::{Cleanup, Limit, config, keeps_less};
 
 /// Offsets by partition.
 pub(super) type Ranges = BTreeMap<u32, Range<u64>>;
@@ -45,7 +46,7 @@ pub(crate) async fn of_configs(client: &Client, topic: &str, changes: &[ConfigCh
     // Brokers of 0.3.0 do not list their defaults, and the user may lack the permission.
     let defaults = admin.describe_cluster_configs().await.unwrap_or_default();
     let changed = changed_values(changes, &defaults);
-    let value = |key: &str| changed.get(key).copied().unwrap_or_else(|| config(&described, key));
+    let value = |key| changed.get(&key).copied().unwrap_or_else(|| config(&described, key));
     let uncounted =
         |what: &str| Loss::new(format_args!("topic {topic} {what}"), json!({ "topic": topic, "records": null }));
     let Some((old, new)) = Cleanup::of(&described).zip(Cleanup::parse(value)) else {
@@ -75,9 +76,8 @@ pub(crate) async fn of_configs(client: &Client, topic: &str, changes: &[ConfigCh
     } else if new.compacts_sooner_than(old) {
         losses.push(uncounted("loses overwritten records or tombstones sooner"));
     }
-    let hold = "queue_hold_max_ms";
-    let limit = |value: Option<&str>| Limit::parse(hold, value?);
-    if limit(value(hold)) < limit(config(&described, hold)) {
+    let hold = TopicConfigKey::QueueHoldMaxMs;
+    if keeps_less(hold, value(hold), config(&described, hold)) {
         losses.push(uncounted("may lose the unsettled records that its queues hold beyond retention"));
     }
     if new.widened(old) != new {
@@ -87,11 +87,14 @@ pub(crate) async fn of_configs(client: &Client, topic: &str, changes: &[ConfigCh
 }
 
 /// Returns the new value of each changed config; `None` for an unknown default.
-fn changed_values<'a>(changes: &'a [ConfigChange], defaults: &'a [ClusterConfig]) -> BTreeMap<String, Option<&'a str>> {
-    let default = |key| defaults.iter().find(|it| it.key == config_key(key)).map(|it| it.value.as_str());
-    let values = changes.iter().map(|change| match change {
-        ConfigChange::Set { key, value } => (config_key(key), Some(value.as_str())),
-        ConfigChange::Reset { key } => (config_key(key), default(key)),
+fn changed_values<'a>(
+    changes: &'a [ConfigChange],
+    defaults: &'a [ClusterConfig],
+) -> BTreeMap<TopicConfigKey, Option<&'a str>> {
+    let default = |key: TopicConfigKey| defaults.iter().find(|it| it.key == key.as_str()).map(|it| it.value.as_str());
+    let values = changes.iter().filter_map(|change| match change {
+        ConfigChange::Set { key, value } => TopicConfigKey::from_name(key).map(|key| (key, Some(value.as_str()))),
+        ConfigChange::Reset { key } => TopicConfigKey::from_name(key).map(|key| (key, default(key))),
     });
     values.collect()
 }

@@ -7,6 +7,7 @@ use tidelog_client::{Acks, Client, Compression, Partitioning, Producer, Producer
 
 use crate::error::CommandError;
 use crate::flags::values;
+use crate::topic_configs::settings;
 
 /// The default of the topic config `batch_bytes_max`.
 const BATCH_BYTES_MAX: u32 = 1024 * 1024;
@@ -63,8 +64,7 @@ impl ProducerOptions {
         topic: &TopicDescription,
         partitioning: Partitioning,
     ) -> ProducerBuilder {
-        let taken = topic.configs.iter().find(|config| config.key == "batch_bytes_max");
-        let taken = taken.and_then(|config| config.value.as_ref()?.parse().ok()).unwrap_or(BATCH_BYTES_MAX);
+        let taken = settings(topic).map_or(BATCH_BYTES_MAX, |it| it.batch_bytes_max);
         let compression = match self.compression {
             Codec::None => Compression::None,
             Codec::Gzip => Compression::Gzip,

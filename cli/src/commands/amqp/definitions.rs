@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{AdminError, Client, ConfigEntry};
+use tidelog_client::{AdminError, Client};
 use tidelog_proto::text::Counted;
 use tidelog_server::amqp_listing::definitions::{File, Finding, NativeState, Plan};
 
@@ -15,6 +15,7 @@ use crate::options::{Options, Outcome};
 use crate::records::input::read_document;
 use crate::session::Connection;
 use crate::terminal::{Output, note, printable};
+use crate::topic_configs::settings;
 use crate::views::amqp::listing;
 
 /// The most values of a file: enough for 100,000 queues with two bindings each.
@@ -150,10 +151,7 @@ pub(crate) async fn native_state(client: &Client, is_restored: bool) -> Result<N
     let without_queue: Vec<&str> = topics.difference(&queues).map(String::as_str).collect();
     // The broker still refuses a compacted topic that cannot be described now.
     let described = admin.describe_topics(&without_queue).await.into_iter().flatten();
-    let compacts = |config: &ConfigEntry| {
-        config.key == "cleanup_policy" && config.value.as_ref().is_some_and(|it| it.contains("compact"))
-    };
-    let compacted = described.filter(|topic| topic.configs.iter().any(compacts));
+    let compacted = described.filter(|topic| settings(topic).is_some_and(|it| it.cleanup_policy.compacts()));
     Ok(NativeState {
         is_restored,
         has_promoted_topics: false,

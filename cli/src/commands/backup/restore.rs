@@ -10,7 +10,7 @@ use tidelog_client::{
 use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_server::RESTORING;
-use tidelog_server::definitions::ORDINARY_BATCH_BYTES_MAX;
+use tidelog_server::definitions::{ORDINARY_BATCH_BYTES_MAX, TopicConfigKey};
 
 use super::groups;
 use super::manifest::{AMQP_NOTE, Manifest};
@@ -92,7 +92,7 @@ impl TopicRestore {
             },
         )?;
         self.partitions_table(&partitions).write(&mut output)?;
-        if !manifest.configs.contains_key("retention_ms") {
+        if !manifest.configs.contains_key(TopicConfigKey::RetentionMs.as_str()) {
             output.heading("the backup does not say how long records were kept, so this cluster's defaults apply")?;
         }
         self.name_omitted_queues(manifest, &mut output)?;
@@ -160,14 +160,15 @@ impl TopicRestore {
         let others = own.filter(|(key, _)| RESTORING.iter().all(|(open, _)| open != key));
         // Setting this config needs cluster version 3, which only a restore of queues may assume.
         let has_queues = self.queues && !saved.queues.is_empty();
-        let others = others.filter(|config| has_queues || *config != ("queue_hold_max_ms", "none"));
-        let configs = others.chain(RESTORING).filter(|(key, _)| *key != "batch_bytes_max");
+        let others = others.filter(|config| has_queues || *config != (TopicConfigKey::QueueHoldMaxMs.as_str(), "none"));
+        let size_key = TopicConfigKey::BatchBytesMax.as_str();
+        let configs = others.chain(RESTORING).filter(|(key, _)| *key != size_key);
         let topic = configs.fold(topic, |topic, (key, value)| topic.config(key, value));
-        match admin.create_topic(topic.clone().config("batch_bytes_max", TOPIC_BATCH_BYTES_MAX.to_string())).await {
+        match admin.create_topic(topic.clone().config(size_key, TOPIC_BATCH_BYTES_MAX.to_string())).await {
             Err(AdminError::Refused { error, .. })
                 if matches!(error.code, Some(ErrorCode::InvalidConfig | ErrorCode::UnsupportedVersion)) =>
             {
-                admin.create_topic(topic.config("batch_bytes_max", ORDINARY_BATCH_BYTES_MAX.to_string())).await?
+                admin.create_topic(topic.config(size_key, ORDINARY_BATCH_BYTES_MAX.to_string())).await?
             }
             created => created?,
         };
@@ -236,7 +237,7 @@ impl TopicRestore {
         });
         let mut changes = Vec::from(changes);
         if is_tiered_last(&manifest.configs) {
-            changes.push(ConfigChange::Set { key: "tiered".to_owned(), value: "true".to_owned() });
+            changes.push(ConfigChange::Set { key: TopicConfigKey::Tiered.to_string(), value: "true".to_owned() });
         }
         client.admin().alter_topic_configs(&self.topic, changes).await?;
         Ok(())
@@ -388,12 +389,12 @@ impl TopicRestore {
 }
 
 pub(super) fn compacts(configs: &Configs) -> bool {
-    configs.get("cleanup_policy").is_some_and(|policy| policy.contains("compact"))
+    configs.get(TopicConfigKey::CleanupPolicy.as_str()).is_some_and(|policy| policy.contains("compact"))
 }
 
 /// Turns tiering off if the topic would have it. A restore turns compaction on last, which a tiered topic refuses.
 pub(super) fn keep_local(configs: &mut Configs, defaults: &[ClusterConfig]) {
-    let key = "tiered";
+    let key = TopicConfigKey::Tiered.as_str();
     let default = defaults.iter().find(|config| config.key == key).map(|config| &config.value);
     if configs.get(key).or(default).is_some_and(|value| value == "true") {
         configs.insert(key.to_owned(), "false".to_owned());
@@ -402,13 +403,13 @@ pub(super) fn keep_local(configs: &mut Configs, defaults: &[ClusterConfig]) {
 
 /// Checks whether a topic becomes tiered only at the end of its restore, together with its compaction.
 pub(super) fn is_tiered_last(configs: &Configs) -> bool {
-    compacts(configs) && configs.get("tiered").is_some_and(|value| value == "true")
+    compacts(configs) && configs.get(TopicConfigKey::Tiered.as_str()).is_some_and(|value| value == "true")
 }
 
 /// Checks that the cluster can make such a topic tiered, before any record is copied.
 pub(super) async fn check_tiering(admin: &Admin, topic: &str, configs: &Configs) -> Result<(), AdminError> {
     if is_tiered_last(configs) {
-        admin.check_topic(NewTopic::new(topic).config("tiered", "true")).await?;
+        admin.check_topic(NewTopic::new(topic).config(TopicConfigKey::Tiered.as_str(), "true")).await?;
     }
     Ok(())
 }

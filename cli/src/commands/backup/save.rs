@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use tidelog_client::{Client, IsolationLevel, Offset, TopicDescription};
+use tidelog_server::definitions::TopicConfigKey;
 
 use super::manifest::{AMQP_NOTE, GroupOffsets, Manifest};
 use super::partition_copy::PartitionCopy;
@@ -234,9 +235,9 @@ fn saved_configs(source: &Source) -> Configs {
     let mut configs = own_configs(&source.topic);
     configs.extend(Cleanup::of(&source.topic).map_or_default(Cleanup::configs));
     // Brokers before 0.3.0 do not know this config, and restore no queues either.
-    let key = "queue_hold_max_ms";
+    let key = TopicConfigKey::QueueHoldMaxMs;
     if let Some(hold) = config(&source.topic, key).filter(|_| !source.queues.saved.is_empty()) {
-        configs.insert(key.to_owned(), hold.to_owned());
+        configs.insert(key.to_string(), hold.to_owned());
     }
     configs
 }

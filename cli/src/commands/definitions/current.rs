@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, stream};
 use tidelog_client::{Admin, Client, QueueDetails, QueueError, RoleListing, Rule, ScheduleListing, UserListing};
+use tidelog_server::definitions::TopicConfigKey;
 
 use super::configs::Settings;
 use crate::error::CommandError;
@@ -134,7 +135,7 @@ impl Current {
     }
 
     /// Returns the effective value of a topic's config, if it is known.
-    pub(super) fn topic_config(&self, topic: &str, key: &str) -> Option<&str> {
-        self.topics.get(topic)?.settings.get(key)
+    pub(super) fn topic_config(&self, topic: &str, key: TopicConfigKey) -> Option<&str> {
+        self.topics.get(topic)?.settings.get(key.as_str())
     }
 }

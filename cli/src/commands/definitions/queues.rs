@@ -123,7 +123,7 @@ fn may_lose(queue: &current::Queue, key: &str, new: &str) -> bool {
     let Some(old) = queue.settings.get(key).filter(|_| queue.exists) else { return false };
     match key {
         "attempts_max" if queue.dead_letter_topic.is_some() => false,
-        "result_retention_ms" => Limit::parse(key, new) < Limit::parse(key, old),
+        "result_retention_ms" => Limit::of_queue(key, new) < Limit::of_queue(key, old),
         _ => may_be_stricter(key, old, new),
     }
 }
@@ -186,9 +186,10 @@ fn leads_to(current: &Current, from: &str, to: &str) -> bool {
 fn check_hold(subject: &Subject, topic: &str, wanted: &Wanted, current: &Current, plan: &mut Plan) {
     const HOLD: &str = "retention_hold_ms";
     let Some((hold, allowed)) = wanted.get(HOLD).zip(current.topic_config(topic, HOLD_MAX)) else { return };
-    let before = current.queues.get(&subject.name).and_then(|queue| Limit::parse(HOLD, queue.settings.get(HOLD)?));
-    if Limit::parse(HOLD, hold.get_ref()) > Limit::parse(HOLD_MAX, allowed).max(before) {
-        let reason = format!("{HOLD} exceeds {HOLD_MAX} of topic {topic}, which is {}", with_unit(HOLD_MAX, allowed));
+    let before = current.queues.get(&subject.name).and_then(|queue| Limit::of_queue(HOLD, queue.settings.get(HOLD)?));
+    if Limit::of_queue(HOLD, hold.get_ref()) > Limit::of_topic(HOLD_MAX, allowed).max(before) {
+        let allowed = with_unit(HOLD_MAX.as_str(), allowed);
+        let reason = format!("{HOLD} exceeds {HOLD_MAX} of topic {topic}, which is {allowed}");
         plan.refuse(&subject.at(hold), reason);
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tidelog_client::{Record, Schedule};
 use tidelog_proto::api::v1;
 use tidelog_proto::text::Timestamp;
-use tidelog_server::definitions::{canonical_schedule, check_task_size, next_ticks};
+use tidelog_server::definitions::{TopicConfigKey, canonical_schedule, check_task_size, next_ticks};
 
 use super::current::Current;
 use super::file::{self, Content, Problem};
@@ -23,7 +23,7 @@ pub(super) fn plan(file: &file::File, current: &Current, now_ms: i64, plan: &mut
         let existing = &current.queues[&owner.name].schedules;
         let names = existing.iter().map(|listed| listed.schedule.name.as_str());
         plan.keep(&owner, "schedules", names.filter(|name| !queue.schedules.contains_key(*name)));
-        let policy = current.topic_config(queue.topic.get_ref(), "cleanup_policy").unwrap_or_default();
+        let policy = current.topic_config(queue.topic.get_ref(), TopicConfigKey::CleanupPolicy).unwrap_or_default();
         for (name, written) in &queue.schedules {
             let subject =
                 Subject { name: format!("{}/{}", owner.name, name.get_ref()), ..Subject::new("schedule", name) };

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use tidelog_client::{ConfigChange, NewTopic, TopicName};
 use tidelog_proto::queue::DLQ_SUFFIX;
-use tidelog_server::definitions::dead_letter_configs;
+use tidelog_server::definitions::{TopicConfigKey, dead_letter_configs};
 
 use super::configs::{self, Settings, Wanted};
 use super::current::{self, Current};
 use super::file;
 use super::plan::{Call, Difference, Plan, Subject};
 use crate::commands::topic::configs::short_retention;
-use crate::topic_configs::{Cleanup, Configs, Limit};
+use crate::topic_configs::{Cleanup, Configs, keeps_less};
 use crate::views::queues::NONE;
 
 /// The config that limits how long queues keep records beyond retention.
-pub(super) const HOLD_MAX: &str = "queue_hold_max_ms";
+pub(super) const HOLD_MAX: TopicConfigKey = TopicConfigKey::QueueHoldMaxMs;
 
 pub(super) fn plan(file: &file::File, current: &mut Current, plan: &mut Plan) {
     let of_dead_letters = dead_letter_topics(file, current);
@@ -64,13 +64,13 @@ fn dead_letter_topics(file: &file::File, current: &Current) -> BTreeMap<String, 
 
 /// Returns the limit that a topic has once the file is applied.
 fn batch_bytes_max(name: &file::Text, file: &file::File, current: &Current) -> Option<u64> {
-    const KEY: &str = "batch_bytes_max";
+    let key = TopicConfigKey::BatchBytesMax;
     let subject = Subject::new("topic", name);
     // Invalid configs are reported with their topic.
     let read = |topic: &file::Topic| configs::read(&subject, &topic.configs, configs::of_topic, &mut Plan::default());
     let wanted = file.topics.get(name).map_or_default(read);
-    let limit = wanted.get(KEY).map(|it| it.get_ref().as_str()).or(current.topic_config(&subject.name, KEY));
-    limit.or(current.topic_defaults.get(KEY).map(String::as_str))?.parse().ok()
+    let limit = wanted.get(key.as_str()).map(|it| it.get_ref().as_str()).or(current.topic_config(&subject.name, key));
+    limit.or(current.topic_defaults.get(key.as_str()).map(String::as_str))?.parse().ok()
 }
 
 /// Returns the configs with which brokers create a dead-letter topic, so that no default refuses or removes a letter.
@@ -80,9 +80,10 @@ fn safeguards(source_bytes_max: u64) -> Configs {
 
 /// Adds the safeguards that the file does not set. A longer retention of the cluster stays.
 fn add_safeguards(wanted: &mut Wanted, safeguards: &Configs, defaults: &Configs) {
+    let retention = TopicConfigKey::RetentionMs;
     for (key, value) in safeguards {
-        let is_longer = |default: &String| Limit::parse(key, default) > Limit::parse(key, value);
-        if key != "retention_ms" || !defaults.get(key).is_some_and(is_longer) {
+        let default = defaults.get(key).map(String::as_str);
+        if key != retention.as_str() || !keeps_less(retention, Some(value), default) {
             wanted.entry(key.clone()).or_insert_with(|| file::unplaced(value.clone()));
         }
     }
@@ -141,15 +142,15 @@ fn alter(subject: &Subject, wanted: &Wanted, settings: &mut Settings, plan: &mut
     if changed.is_empty() {
         return;
     }
-    let cleanup = |settings: &Settings| Cleanup::parse(|key| settings.get(key));
+    let cleanup = |settings: &Settings| Cleanup::parse(|key| settings.get(key.as_str()));
     let Some((old, new)) = cleanup(&before).zip(cleanup(settings)) else {
         return plan.refuse(subject, "to compare its configs, you need the permission describe-configs on it");
     };
-    let hold = |settings: &Settings| Limit::parse(HOLD_MAX, settings.get(HOLD_MAX)?);
-    if new.widened(old) != new || hold(settings) < hold(&before) {
+    let holds_less = keeps_less(HOLD_MAX, settings.get(HOLD_MAX.as_str()), before.get(HOLD_MAX.as_str()));
+    if new.widened(old) != new || holds_less {
         let of_cleanup = new.changes_from(old);
         let causes: Vec<_> =
-            changed.iter().filter(|(key, _)| of_cleanup.contains_key(*key) || *key == HOLD_MAX).collect();
+            changed.iter().filter(|(key, _)| of_cleanup.contains_key(*key) || *key == HOLD_MAX.as_str()).collect();
         let flags: Vec<_> = causes.iter().map(|(key, value)| format!("-c {key}={value}")).collect();
         let reason = format!(
             "this change can delete records, which apply never does; to see what is lost, run: tidelog topic alter {} {} \

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{Name, Queue, QueueBuilder};
+use tidelog_server::definitions::canonical_queue_config;
 
 use crate::commands::topic::configs::key_value;
 use crate::error::{CommandError, UsageError};
@@ -12,7 +13,6 @@ use crate::flags::values;
 use crate::losses::{Loss, Losses, Preview, readers};
 use crate::session::Connection;
 use crate::terminal::{Output, listed, printable};
-use crate::topic_configs::config_key;
 use crate::views::queues::{NONE, config, config_text, with_config};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -124,7 +124,8 @@ impl Policy {
     /// Names the changes after which the queue may not deliver records of its backlog.
     async fn losses(&self, queue: &Queue) -> Losses {
         let flags = self.flag_configs().map(|(key, value)| (key.to_owned(), value));
-        let changes = flags.chain(self.config.iter().map(|(key, value)| (config_key(key), value.clone())));
+        let changes =
+            flags.chain(self.config.iter().map(|(key, value)| (canonical_queue_config(key, None).key, value.clone())));
         let changes = changes.chain(self.filter.clone().map(|filter| ("filter".to_owned(), filter)));
         let stricter = changes.filter(|(key, new)| readers::may_be_stricter(key, config(queue.listing(), key), new));
         let mut keys: Vec<_> = stricter.map(|(key, _)| key).collect();

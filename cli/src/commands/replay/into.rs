@@ -13,7 +13,7 @@ use crate::error::{CommandError, ReplayError};
 use crate::flags::values;
 use crate::ranges::topic_in_use;
 use crate::records::format::OutputRecord;
-use crate::topic_configs::batch_bytes_max;
+use crate::topic_configs::settings;
 
 /// The producer's limit for a batch, unless the target topic takes larger ones.
 const BATCH_BYTES_MAX: u32 = 1024 * 1024;
@@ -59,7 +59,7 @@ impl Into {
             Self::Topic(name) => {
                 let topic = topic_in_use(client, name, u32::try_from(partition_count).ok()).await?;
                 let builder = client.producer().compression(Compression::Lz4).partitioning(Partitioning::KeyHash);
-                let bytes_max = batch_bytes_max(&topic).unwrap_or(0).max(BATCH_BYTES_MAX);
+                let bytes_max = settings(&topic).map_or(0, |it| it.batch_bytes_max).max(BATCH_BYTES_MAX);
                 let producer = builder.batch_bytes_max(bytes_max).build().await?;
                 let has_same_count = topic.partitions.len() == partition_count;
                 let copied = if has_same_count { Some(Copied::start(client, name, state).await?) } else { None };

@@ -19,7 +19,7 @@ use super::router::{Router, Sink};
 use crate::error::{CommandError, RoundError, RouteError};
 use crate::records::selector::Selector;
 use crate::terminal::note;
-use crate::topic_configs::config;
+use crate::topic_configs::settings;
 use crate::views::groups::existing;
 use crate::views::routes::RouteMark;
 
@@ -342,6 +342,5 @@ fn unnamed_prefix(route: &Route) -> String {
 
 /// Returns a batch size that the target accepts even if compression enlarges the batch.
 fn batch_bytes(target: &TopicDescription) -> u32 {
-    let limit = config(target, "batch_bytes_max").and_then(|limit| limit.parse::<u32>().ok());
-    limit.map_or(BATCH_BYTES, |limit| (limit / 2).clamp(128, BATCH_BYTES))
+    settings(target).map_or(BATCH_BYTES, |it| (it.batch_bytes_max / 2).clamp(128, BATCH_BYTES))
 }

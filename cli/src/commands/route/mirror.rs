@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use tidelog_client::{Admin, AdminError, ConfigChange, ErrorCode, NewTopic, TopicDescription};
+use tidelog_server::definitions::TopicConfigKey;
 
 use super::Route;
 use crate::error::{CommandError, RouteError};
@@ -12,8 +13,12 @@ use crate::terminal::{Counted, note};
 use crate::topic_configs::{Cleanup, Configs, Limit, config, own_configs};
 
 /// The configs by which a topic refuses records.
-const RECORD_LIMITS: [&str; 4] =
-    ["batch_bytes_max", "decompressed_batch_bytes_max", "headers_max", "timestamp_ahead_max_ms"];
+const RECORD_LIMITS: [TopicConfigKey; 4] = [
+    TopicConfigKey::BatchBytesMax,
+    TopicConfigKey::DecompressedBatchBytesMax,
+    TopicConfigKey::HeadersMax,
+    TopicConfigKey::TimestampAheadMaxMs,
+];
 
 /// What the records of a mirror's sources need from its target.
 #[derive(Clone, Debug, Default)]
@@ -71,11 +76,11 @@ impl Route {
         let mut configs = needs.own.clone();
         configs.extend(cleanup.configs());
         configs.extend(
-            RECORD_LIMITS.iter().zip(needs.limits).filter_map(|(key, it)| Some(((*key).to_owned(), it?.to_string()))),
+            RECORD_LIMITS.iter().zip(needs.limits).filter_map(|(key, it)| Some((key.to_string(), it?.to_string()))),
         );
         // The copies keep their timestamps, and must be durable before the mirror commits their offsets.
-        configs.insert("timestamp_type".to_owned(), "create_time".to_owned());
-        configs.insert("flush_mode".to_owned(), "commit".to_owned());
+        configs.insert(TopicConfigKey::TimestampType.to_string(), "create_time".to_owned());
+        configs.insert(TopicConfigKey::FlushMode.to_string(), "commit".to_owned());
         let new = NewTopic::new(&topic).partitions(needs.partition_count);
         let new = configs.iter().fold(new, |new, (key, value)| new.config(key, value));
         if let Err(error) = admin.create_topic_if_missing(new).await {
@@ -129,7 +134,7 @@ impl Route {
                     && limit(target, key).is_some_and(|limit| limit < needed)
                 {
                     // After a refusal, the mirror continues until a record exceeds the limit.
-                    self.alter(admin, &Configs::from([(key.to_owned(), needed.to_string())])).await?;
+                    self.alter(admin, &Configs::from([(key.to_string(), needed.to_string())])).await?;
                 }
             }
         }
@@ -231,8 +236,8 @@ fn partition_count(topic: &TopicDescription) -> u32 {
     topic.partitions.len().try_into().unwrap_or(u32::MAX)
 }
 
-fn limit(topic: &TopicDescription, key: &str) -> Option<Limit> {
-    Limit::parse(key, config(topic, key)?)
+fn limit(topic: &TopicDescription, key: TopicConfigKey) -> Option<Limit> {
+    Limit::of_topic(key, config(topic, key)?)
 }
 
 fn flags(configs: &Configs) -> String {

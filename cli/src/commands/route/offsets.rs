@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidelog_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, GroupDescription, IsolationLevel, Offset, OffsetCommit, OutOfRange,
-    Position, TopicDescription,
+    Position, TimestampType, TopicDescription,
 };
 use tokio::time::timeout;
 
@@ -16,7 +16,7 @@ use super::Route;
 use crate::error::{CommandError, RouteError};
 use crate::records::selector::Selector;
 use crate::terminal::note;
-use crate::topic_configs::config;
+use crate::topic_configs::settings;
 use crate::views::routes::{RouteMark, UNREAD_GROUP};
 
 /// How many offsets before each committed one are searched for a record that passes the filter.
@@ -113,8 +113,8 @@ impl Resumption<'_> {
             return Ok(matches!(timeout(SEARCH_TIMEOUT, search).await, Ok(Some(_))));
         }
         let is_searchable = logs.iter().all(|log| log.log_start_offset == Offset::ZERO)
-            && config(self.target, "cleanup_policy") == Some("delete")
-            && config(self.target, "timestamp_type") == Some("create_time");
+            && settings(self.target)
+                .is_some_and(|it| !it.cleanup_policy.compacts() && it.timestamp_type == TimestampType::CreateTime);
         let search = async { self.has_copy(&self.newest_passed(offsets).await?).await };
         Ok(is_searchable && timeout(SEARCH_TIMEOUT, search).await == Ok(Some(false)))
     }

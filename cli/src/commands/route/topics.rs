@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use tidelog_client::{Client, ConsumeError, ErrorCode, Offset, Position, TopicDescription, TopicListing};
+use tidelog_client::{
+    Client, ConsumeError, ErrorCode, Offset, Position, TimestampType, TopicDescription, TopicListing,
+};
 use tokio::time::timeout;
 
 use super::Route;
 use crate::error::{CommandError, RouteError};
 use crate::ranges::topic_in_use;
 use crate::terminal::note;
-use crate::topic_configs::{Cleanup, Limit, config};
+use crate::topic_configs::{Cleanup, Limit, settings};
 
 /// How long the check of the right to read waits for a leader. A topic without an answer counts as readable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,10 +62,11 @@ impl Route {
     /// Prints how the copies in the target will differ from their originals.
     pub(super) fn note_changed_records(&self, target: &TopicDescription) {
         let topic = &self.into;
-        if config(target, "timestamp_type") == Some("log_append_time") {
+        let Some(settings) = settings(target) else { return };
+        if settings.timestamp_type == TimestampType::LogAppendTime {
             note(format_args!("topic {topic} replaces timestamps, because its timestamp_type is log_append_time"));
         }
-        if config(target, "cleanup_policy").is_some_and(|policy| policy.contains("compact"))
+        if settings.cleanup_policy.compacts()
             && self.filter.as_ref().is_some_and(|it| it.as_str().contains("value") && !it.as_str().contains("!value"))
         {
             note(format_args!(

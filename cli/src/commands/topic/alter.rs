@@ -10,7 +10,7 @@ use crate::error::CommandError;
 use crate::losses::{Preview, records};
 use crate::session::Connection;
 use crate::terminal::{Counted, Output, note};
-use crate::topic_configs::batch_bytes_max;
+use crate::topic_configs::settings;
 use crate::views::queues::Queues;
 
 #[derive(Clone, Debug, Args)]
@@ -111,5 +111,5 @@ async fn note_small_dead_letter_topics(client: &Client, topic: &str) {
 
 async fn batch_limit(client: &Client, topic: &str) -> Option<u32> {
     let described = client.admin().describe_topic(topic).await.ok()?;
-    batch_bytes_max(&described)
+    Some(settings(&described)?.batch_bytes_max)
 }

@@ -4,6 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use tidelog_proto::text::DurationText;
+use tidelog_server::definitions::TopicConfigKey;
 
 use crate::terminal::note;
 
@@ -28,7 +29,8 @@ pub(super) fn note_short_retention(configs: &[(String, String)]) {
 /// Returns a warning if `retention_ms` is a plain number that amounts to less than one hour. The user may have meant
 /// seconds or days instead of milliseconds.
 pub(crate) fn short_retention(configs: &[(String, String)]) -> Option<String> {
-    configs.iter().filter(|(key, _)| key.replace('.', "_") == "retention_ms").find_map(|(key, value)| {
+    let is_retention = |key: &str| key.replace('.', "_") == TopicConfigKey::RetentionMs.as_str();
+    configs.iter().filter(|(key, _)| is_retention(key)).find_map(|(key, value)| {
         let kept = Duration::from_millis(value.parse().ok()?);
         let text =
             format!("{key}={value} deletes records after {}; units are allowed, as in {key}=7d", DurationText(kept));

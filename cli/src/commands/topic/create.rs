@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use tidelog_client::{AdminError, CreatedTopic, ErrorCode, NewTopic};
+use tidelog_server::definitions::TopicConfigKey;
 
 use super::configs::{key_value, note_short_retention};
 use super::describe::more_replicas;
@@ -44,7 +45,7 @@ impl Create {
             topic = topic.replication_factor(replicas);
         }
         if self.tiered {
-            topic = topic.config("tiered", "true");
+            topic = topic.config(TopicConfigKey::Tiered.as_str(), "true");
         }
         for (key, value) in &self.config {
             topic = topic.config(key, value);

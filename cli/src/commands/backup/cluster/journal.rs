@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tidelog_client::{Client, NewTopic, Position, Producer, Record};
 use tidelog_proto::ids::TopicId;
+use tidelog_server::definitions::TopicConfigKey;
 
 use crate::error::CommandError;
 use crate::records::RunError;
@@ -30,8 +31,10 @@ impl Journal {
     /// Reads the journal of a backup, or starts it.
     pub(super) async fn open(client: &Client, backup_id: u32) -> Result<Self, CommandError> {
         let topic = name(backup_id);
-        let new = NewTopic::new(&topic).partitions(1).config("cleanup_policy", "delete");
-        let new = new.config("retention_ms", "none").config("retention_bytes", "none");
+        let new = NewTopic::new(&topic).partitions(1).config(TopicConfigKey::CleanupPolicy.as_str(), "delete");
+        let new = new
+            .config(TopicConfigKey::RetentionMs.as_str(), "none")
+            .config(TopicConfigKey::RetentionBytes.as_str(), "none");
         client.admin().create_topic_if_missing(new).await?;
         let end = client.admin().offset_range(&topic, 0).await?.high_watermark;
         let mut consumer = client.consumer().assign_until(&topic, 0, Position::Start, end).build().await?;

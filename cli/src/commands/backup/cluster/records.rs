@@ -10,6 +10,7 @@ use tidelog_client::{
 use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tidelog_proto::ids::TopicId;
 use tidelog_server::RESTORING;
+use tidelog_server::definitions::TopicConfigKey;
 use tokio::time::{sleep, timeout};
 
 use super::journal::{Journal, Step};
@@ -159,13 +160,13 @@ async fn ends(admin: &Admin, topic: &TopicDescription) -> Result<Vec<Offset>, Co
 fn restoring_configs(topic: &Topic) -> Configs {
     let mut configs = topic.saved.manifest.configs.clone();
     if is_tiered_last(&configs) {
-        configs.insert("tiered".to_owned(), "false".to_owned());
+        configs.insert(TopicConfigKey::Tiered.to_string(), "false".to_owned());
     }
     configs.extend(RESTORING.map(|(key, value)| (key.to_owned(), value.to_owned())));
-    configs.insert("batch_bytes_max".to_owned(), TOPIC_BATCH_BYTES_MAX.to_string());
+    configs.insert(TopicConfigKey::BatchBytesMax.to_string(), TOPIC_BATCH_BYTES_MAX.to_string());
     // A queue keeps its hold when the limit is lowered later.
     if !topic.is_declared && !topic.saved.queues.is_empty() {
-        configs.insert("queue_hold_max_ms".to_owned(), "none".to_owned());
+        configs.insert(TopicConfigKey::QueueHoldMaxMs.to_string(), "none".to_owned());
     }
     configs
 }
