@@ -9,26 +9,24 @@
 //! - `saved`: the topology for restores and standbys
 //! - `mirrored`: keeps messages for the queues of a mirror until they have their bindings
 
-mod backlog;
 mod connections;
 mod dead_letters;
-mod endings;
-mod exchanges;
+mod declarations;
 mod history;
+mod imports;
 mod length;
 pub(crate) mod log;
 mod managed;
 pub(crate) mod mirrored;
 pub(crate) mod permitted;
 mod policies;
+pub(crate) mod publisher;
 mod queues;
-pub(crate) mod relay;
 pub(crate) mod saved;
-pub(crate) mod send;
 pub(crate) mod storage;
 mod sweep;
-pub(crate) mod transactions;
 pub(crate) mod virtual_hosts;
+mod writers;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -84,14 +82,14 @@ pub(crate) struct Hub {
     /// For the work that no client has asked for.
     own_access: Access,
     log: log::Log,
-    relay: relay::Relay,
-    transactions: transactions::Pool,
+    relay: publisher::relay::Relay,
+    transactions: publisher::transactions::Pool,
     /// The consumers and exclusive queues of this broker. The sweep removes its entries that are not here.
     live: Mutex<HashMap<Id, Live>>,
     connections: connections::Connections,
     dead: mpsc::UnboundedSender<Dead>,
     stuck: dead_letters::Stuck,
-    recent_rules: dead_letters::RecentRules,
+    recent_rules: writers::RecentRules,
     /// Wakes the sweep when a queue has ended.
     ended: Notify,
     started_ms: i64,
@@ -150,13 +148,13 @@ impl Hub {
             producer: client.producer(settings).await.map_err(unavailable)?,
             log: log::Log::new(&client).await?,
             client,
-            relay: relay::Relay::default(),
-            transactions: transactions::Pool::default(),
+            relay: publisher::relay::Relay::default(),
+            transactions: publisher::transactions::Pool::default(),
             live: Mutex::default(),
             connections: connections::Connections::default(),
             dead,
             stuck: dead_letters::Stuck::default(),
-            recent_rules: dead_letters::RecentRules::default(),
+            recent_rules: writers::RecentRules::default(),
             ended: Notify::new(),
             closings: Attempts::default(),
             channel_errors: Attempts::default(),
@@ -214,8 +212,8 @@ impl Hub {
     }
 
     /// Logs why a message was not stored, which a nack cannot say, at most once a minute.
-    pub(crate) fn log_failure(&self, outcome: &send::Outcome) {
-        if let send::Outcome::Failed(error) = outcome
+    pub(crate) fn log_failure(&self, outcome: &publisher::Outcome) {
+        if let publisher::Outcome::Failed(error) = outcome
             && let Some(messages) = self.failures.count()
         {
             tracing::warn!(error, messages, "failed to store an AMQP message");

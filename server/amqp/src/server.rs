@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tonic::service::Routes;
 
 use crate::connection;
-use crate::hub::relay::RelayService;
+use crate::hub::publisher::relay::RelayService;
 use crate::hub::{Hub, log, mirrored, saved};
 use crate::metrics::Metrics;
 

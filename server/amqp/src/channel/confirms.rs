@@ -11,7 +11,7 @@ use tokio::time::{Sleep, sleep};
 use super::stall::Stall;
 use super::{Channel, PUBLISH};
 use crate::errors::unavailable;
-use crate::hub::send::{Outcome, Sending};
+use crate::hub::publisher::{Outcome, Sending};
 use crate::session::meter::Charge;
 use crate::wire::fault::{Fault, Result};
 use crate::wire::method::Method;

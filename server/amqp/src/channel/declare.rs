@@ -10,7 +10,7 @@ use tidelog_proto::security::{Operation, Resource};
 use super::{Channel, unexpected};
 use crate::errors::{Retries, unavailable};
 use crate::hub::permitted::MayClaim;
-use crate::hub::send::reply_queue;
+use crate::hub::publisher::reply_queue;
 use crate::session::rights::{access_to, on_topic};
 use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind, key_of, new_id};

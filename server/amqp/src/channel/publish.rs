@@ -14,7 +14,7 @@ use super::Channel;
 use super::confirms::CHECK_INTERVAL;
 use super::stall::Stall;
 use crate::hub::log;
-use crate::hub::send::{Destination, Outcome, Sending, Targets, reply_queue};
+use crate::hub::publisher::{Destination, Outcome, Sending, Targets, reply_queue};
 use crate::message::barred::BarredKeys;
 use crate::message::{Message, expiration_ms};
 use crate::session::Blocked;

@@ -9,7 +9,7 @@ use tidelog_proto::ids::TopicName;
 use tokio::time::Instant;
 
 use crate::hub::Hub;
-use crate::hub::send::Sending;
+use crate::hub::publisher::Sending;
 use crate::session::{Blocked, Session};
 use crate::wire::fault::fault;
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::Hub;
-use super::backlog::pause;
+use super::storage::backlog::pause;
 use super::virtual_hosts::MayManage;
 use crate::errors::PATIENCE;
 use crate::session::Session;

@@ -8,7 +8,6 @@
 
 mod routes;
 mod supervisor;
-mod writers;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::future::poll_fn;
@@ -34,10 +33,9 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::routes::{Barred, Letter};
-use self::writers::Origin;
-pub(super) use self::writers::RecentRules;
 use super::Hub;
-use super::send::{Destination, Outcome, Sending};
+use super::publisher::{Destination, Outcome, Sending};
+use super::writers::Origin;
 use crate::errors::{PATIENCE, unavailable};
 use crate::exclusive::Dead;
 use crate::message::record::header;

@@ -5,6 +5,8 @@
 //! that it has caught up within half of that time. So a broker that was paused or cut off never confirms a message that
 //! has missed a queue.
 
+pub(super) mod agenda;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

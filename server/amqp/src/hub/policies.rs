@@ -1,9 +1,8 @@
 //! Changes policies and virtual hosts.
 //!
-//! Most options take effect when a broker reads the policy. `native` applies those that need the native queue.
+//! Most options take effect when a broker reads the policy. `reconciler` applies those that need the native queue.
 
-mod imports;
-mod native;
+mod reconciler;
 
 use std::collections::HashSet;
 use std::sync::Arc;

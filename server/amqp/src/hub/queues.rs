@@ -4,6 +4,8 @@
 //! are created, and the mark `Created` is set. Its deletion begins with the mark `Deleting`. Every step can be repeated
 //! by another broker.
 
+mod endings;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,5 +1,6 @@
 //! The topic and the native queue behind a stored queue.
 
+pub(super) mod backlog;
 pub(crate) mod statistics;
 
 use std::sync::Arc;

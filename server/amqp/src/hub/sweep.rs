@@ -3,8 +3,6 @@
 //!
 //! A time has passed only if the cluster confirms that, and the leader has watched it pass.
 
-pub(super) mod agenda;
-
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +16,7 @@ use tidelog_raft::metadata::Queue;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::agenda::Agenda;
+use super::log::agenda::Agenda;
 use super::queues::Phase;
 use super::storage::unsettled;
 use super::{Hub, Live};

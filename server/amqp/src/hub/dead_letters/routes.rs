@@ -6,7 +6,7 @@
 use tidelog_proto::ids::TopicName;
 
 use crate::hub::Hub;
-use crate::hub::send::Targets;
+use crate::hub::publisher::Targets;
 use crate::message::barred::BarredKeys;
 use crate::message::{Message, death};
 use crate::topology::arguments::Options;

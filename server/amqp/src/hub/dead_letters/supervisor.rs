@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::INTERVAL;
 use crate::errors::unavailable;
 use crate::hub::Hub;
-use crate::hub::sweep::agenda::Agenda;
+use crate::hub::log::agenda::Agenda;
 use crate::topology::entry::{Declared, Id, Kind};
 use crate::wire::fault::Result;
 

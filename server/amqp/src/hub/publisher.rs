@@ -1,5 +1,8 @@
 //! Routes a message, and sends one copy to each of its queues.
 
+pub(crate) mod relay;
+pub(crate) mod transactions;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};

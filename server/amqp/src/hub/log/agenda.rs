@@ -65,7 +65,7 @@ impl Agenda {
     }
 
     /// Returns the entries that are new or due, or whose marks, bindings, policies or storage have changed.
-    pub(super) fn round(&mut self, topology: &Topology, metadata: MetadataState) -> Vec<Arc<Declared>> {
+    pub(in crate::hub) fn round(&mut self, topology: &Topology, metadata: MetadataState) -> Vec<Arc<Declared>> {
         let mut ids = self.changed_storage(topology, &metadata);
         self.metadata = Some(metadata);
         let from = if self.policies_version == topology.policies_version { self.next_offset } else { 0 };

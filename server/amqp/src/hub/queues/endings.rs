@@ -13,9 +13,9 @@ use tidelog_broker::queues::share::handover;
 use tidelog_broker::removal::Removal;
 use tokio::time::timeout;
 
-use super::Hub;
-use super::backlog::pause;
-use super::storage::{CALL_TIMEOUT, unsettled};
+use crate::hub::Hub;
+use crate::hub::storage::backlog::pause;
+use crate::hub::storage::{CALL_TIMEOUT, unsettled};
 use crate::topology::Topology;
 use crate::topology::entry::{Declared, Entry, Kind};
 use crate::wire::fault::{Result, ensure, fault};
@@ -57,7 +57,7 @@ impl Hub {
     }
 
     /// Ends a stored queue, unless a consumer or a use comes first. Leaves one with dead letters to the sweep.
-    pub(super) async fn delete_if(
+    pub(in crate::hub) async fn delete_if(
         &self,
         queue: &Declared,
         reason: Removal,
@@ -75,7 +75,7 @@ impl Hub {
     }
 
     /// Ends a queue that another protocol has deleted. If that has left its dead letters, they are still forwarded.
-    pub(super) async fn end_stale(&self, queue: &Declared) -> Result<()> {
+    pub(in crate::hub) async fn end_stale(&self, queue: &Declared) -> Result<()> {
         if self.letters_of(queue).is_some() {
             self.write(vec![Kind::Deleting.on(queue.id)]).await
         } else {
@@ -84,7 +84,7 @@ impl Hub {
     }
 
     /// Waits until a queue that has ended is deleted. Returns `false` if its letters take longer than a client waits.
-    pub(super) async fn await_deletion(&self, queue: &Declared) -> Result<bool> {
+    pub(in crate::hub) async fn await_deletion(&self, queue: &Declared) -> Result<bool> {
         if !self.forwards_letters(queue) {
             return self.finish_deletion(queue).await.map(|()| true);
         }
@@ -101,7 +101,7 @@ impl Hub {
 
     /// Deletes the topic of an ended queue whose letters all wait in their own topic, for an exchange that does not
     /// exist. Returns whether only that topic is left, which a successor can take over.
-    pub(super) async fn vacate(&self, queue: &Declared) -> Result<bool> {
+    pub(in crate::hub) async fn vacate(&self, queue: &Declared) -> Result<bool> {
         let exchange = queue.own_options.next_exchange.clone().filter(|name| !name.is_empty());
         let Some(name) = exchange.filter(|_| queue.options().keeps_letters) else { return Ok(false) };
         let exchange = Entry { virtual_host: queue.virtual_host.clone(), name, ..Kind::Exchange.entry() };
@@ -138,7 +138,7 @@ impl Hub {
     }
 
     /// Deletes a queue that has ended, however long its letters take.
-    pub(super) async fn finish_deletion(&self, queue: &Declared) -> Result<()> {
+    pub(in crate::hub) async fn finish_deletion(&self, queue: &Declared) -> Result<()> {
         let Some(mark) = self.topology.read().mark(queue.id, Kind::Deleting).cloned() else { return Ok(()) };
         if self.forwards_letters(queue) {
             // Exchanges with `auto-delete` do not wait for the letters.

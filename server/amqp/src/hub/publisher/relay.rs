@@ -16,10 +16,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use super::Hub;
-use super::send::Outcome;
-use super::storage::CALL_TIMEOUT;
 use crate::errors::PATIENCE;
+use crate::hub::Hub;
+use crate::hub::publisher::Outcome;
+use crate::hub::storage::CALL_TIMEOUT;
 use crate::message::barred::BarredKeys;
 use crate::message::{Message, OVERHEAD_BYTES};
 use crate::topology::entry::{Declared, Id, new_id};
@@ -45,7 +45,7 @@ struct Waiter {
 type Waiting = (RelayedMessage, Waiter);
 
 #[derive(Default)]
-pub(super) struct Relay {
+pub(in crate::hub) struct Relay {
     /// The task for each broker. Connections limit the messages that wait.
     senders: Mutex<BTreeMap<BrokerId, mpsc::UnboundedSender<Waiting>>>,
     /// The last request of each broker and its answer, in case it is repeated.
@@ -57,7 +57,7 @@ pub(super) struct Relay {
 pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
 
 impl Hub {
-    pub(super) fn relay(self: &Arc<Self>, queue: &Declared, message: &Message) -> oneshot::Receiver<Outcome> {
+    pub(in crate::hub) fn relay(self: &Arc<Self>, queue: &Declared, message: &Message) -> oneshot::Receiver<Outcome> {
         let Message { exchange, key, properties, body, delay_ms, deaths, barred_keys } = message.clone();
         let to = queue.broker();
         let is_barred = barred_keys.is_some_and(|keys| !keys.is_empty()) && self.is_upgraded();
@@ -83,7 +83,7 @@ impl Hub {
     }
 
     /// Repeats a request until it is answered, the broker is down, or `patience` has passed.
-    pub(super) async fn call_relay(
+    pub(in crate::hub) async fn call_relay(
         &self,
         to: BrokerId,
         request: &RelayRequest,

@@ -88,12 +88,12 @@ impl Hub {
 
     /// Checks whether an import may be about to complete the route of an exchange or a queue. The one that a
     /// promoted mirror needs can do so for any, and counts before it has begun.
-    pub(in crate::hub) fn awaits_import(&self, entry: &Declared) -> bool {
+    pub(super) fn awaits_import(&self, entry: &Declared) -> bool {
         self.awaits_bindings(&entry.virtual_host) || self.topology.read().awaits_import(entry)
     }
 
     /// Returns one finding for all virtual hosts that an import holds, if this broker leads the metadata.
-    pub(in crate::hub) fn incomplete_imports(&self) -> Vec<Finding> {
+    pub(super) fn incomplete_imports(&self) -> Vec<Finding> {
         let hosts: BTreeSet<_> =
             self.topology.read().all(Kind::Import).map(|it| format!("'{}'", it.virtual_host)).collect();
         if hosts.is_empty() || !self.node().metadata.leadership().borrow().is_serving {

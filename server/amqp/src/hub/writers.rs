@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::hub::Hub;
-use crate::hub::sweep::agenda::Agenda;
+use crate::hub::log::agenda::Agenda;
 use crate::message::Message;
 use crate::message::barred::BarredKeys;
 use crate::message::record::{PROPERTIES, SEAL, header};
@@ -41,7 +41,7 @@ const VERSIONS_MAX: usize = 1024;
 const WRITTEN_MAX: usize = 256;
 
 #[derive(Default)]
-pub(in crate::hub) struct RecentRules {
+pub(super) struct RecentRules {
     /// The versions from the first on whose former writers are not recorded yet.
     versions: Mutex<VecDeque<Arc<Security>>>,
     changed: Notify,
@@ -121,7 +121,7 @@ impl Hub {
     }
 
     /// Checks whether a queue needs the mark `Sealed` now.
-    pub(in crate::hub) fn lacks_seal_mark(&self, queue: &Declared) -> bool {
+    pub(super) fn lacks_seal_mark(&self, queue: &Declared) -> bool {
         let has_route = !queue.exclusive && queue.own_options.next_exchange.is_some();
         has_route
             && self.has_logins()
@@ -129,7 +129,7 @@ impl Hub {
             && self.topology.read().mark(queue.id, Kind::Sealed).is_none()
     }
 
-    pub(in crate::hub) fn seal_mark(&self, queue: &Declared, ends: Vec<u64>) -> Change {
+    pub(super) fn seal_mark(&self, queue: &Declared, ends: Vec<u64>) -> Change {
         let owner = self.native_queue(&queue.native).and_then(|native| native.owner.clone());
         let is_unrestricted = owner.filter(|owner| !owner.is_deleted).is_some_and(|owner| {
             Writer::new(&owner.user, &owner.jwt_roles).is_unrestricted(&self.security(), &queue.virtual_host)
@@ -141,14 +141,14 @@ impl Hub {
     }
 
     /// Keeps each version of the rules, also while `supervise_writers` waits for the cluster.
-    pub(in crate::hub) async fn follow_rules(self: Arc<Self>) {
+    pub(super) async fn follow_rules(self: Arc<Self>) {
         let mut metadata = self.metadata.clone();
         while metadata.changed().await.is_ok() {
             self.note_rules();
         }
     }
 
-    pub(in crate::hub) fn note_rules(&self) {
+    pub(super) fn note_rules(&self) {
         let mut versions = self.recent_rules.versions.lock();
         let security = self.security();
         if versions.back().is_none_or(|last| last.version != security.version) {
@@ -159,7 +159,7 @@ impl Hub {
     }
 
     /// Records former writers. Every broker does, so that the loss of one forgets none. The leader of `__amqp` adds ends.
-    pub(in crate::hub) async fn supervise_writers(self: Arc<Self>) {
+    pub(super) async fn supervise_writers(self: Arc<Self>) {
         let follower = RulesFollower::register(self.node());
         let record = async {
             loop {
@@ -215,7 +215,7 @@ impl Hub {
         Ok(true)
     }
 
-    pub(in crate::hub) async fn ends_of(&self, topic_id: Option<TopicId>) -> Result<Vec<u64>> {
+    pub(super) async fn ends_of(&self, topic_id: Option<TopicId>) -> Result<Vec<u64>> {
         let Some(topic) = topic_id.and_then(|id| self.metadata().topic(id).cloned()) else { return Ok(vec![0]) };
         let mut ends = Vec::new();
         for partition in 0..topic.partition_count() {

@@ -13,8 +13,8 @@ use tidelog_link::OwnTransactionalProducer;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::send::{Destination, is_closing, record_headers};
-use super::{Hub, PRODUCER};
+use crate::hub::publisher::{Destination, is_closing, record_headers};
+use crate::hub::{Hub, PRODUCER};
 use crate::message::Message;
 use crate::topology::entry::Declared;
 use crate::wire::fault::{Fault, Result, ensure, fault};
@@ -33,7 +33,7 @@ pub(crate) const NO_EFFECT: &str = "the transaction has no effect";
 /// The number of a transactional id, and its producer once that is started.
 type Slot = (usize, Option<OwnTransactionalProducer>);
 
-pub(super) struct Pool {
+pub(in crate::hub) struct Pool {
     turns: Semaphore,
     free: Mutex<Vec<Slot>>,
 }

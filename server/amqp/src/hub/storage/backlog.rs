@@ -13,10 +13,10 @@ use tidelog_proto::queue::EXPIRES_AT;
 use tidelog_raft::metadata::Queue;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Hub;
-use super::length::is_measured;
-use super::storage::{kept, length_max, ready};
 use crate::errors::{PATIENCE, Retries};
+use crate::hub::Hub;
+use crate::hub::length::is_measured;
+use crate::hub::storage::{kept, length_max, ready};
 use crate::message::record::header;
 use crate::topology::entry::{Declared, Kind};
 use crate::wire::fault::{Code, Result, ensure, fault};
@@ -31,7 +31,7 @@ type Selection<'a> = &'a (dyn Fn(&v1::Record) -> bool + Sync);
 
 impl Hub {
     /// Waits until a queue has forwarded all messages that were dead or expired at its `mark`.
-    pub(super) async fn drain(&self, queue: &Declared, mark: &Declared) -> Result<()> {
+    pub(in crate::hub) async fn drain(&self, queue: &Declared, mark: &Declared) -> Result<()> {
         let retries = Retries::new();
         loop {
             let drained = async {
@@ -77,7 +77,7 @@ impl Hub {
     }
 
     /// Checks whether a queue has a message that is not due yet.
-    pub(super) async fn has_delayed(&self, native: &Queue) -> Result<bool> {
+    pub(in crate::hub) async fn has_delayed(&self, native: &Queue) -> Result<bool> {
         for partition in self.describe(native).await?.partitions {
             if partition.delayed > 0
                 || partition.unread > 0
@@ -90,13 +90,13 @@ impl Hub {
     }
 
     /// Checks whether letters wait in the dead-letter topic of a queue.
-    pub(super) async fn has_letters(&self, queue: &Declared) -> Result<bool> {
+    pub(in crate::hub) async fn has_letters(&self, queue: &Declared) -> Result<bool> {
         let Some(letters) = self.letters_of(queue) else { return Ok(false) };
         Ok(self.describe(&letters).await?.partitions.iter().any(|it| it.first_unsettled_offset < it.end_offset))
     }
 
     /// Checks whether messages that were dead or expired at the `mark` of a queue are not in its dead-letter topic yet.
-    pub(super) async fn owes_letters(&self, queue: &Declared, native: &Queue, mark: &Declared) -> Result<bool> {
+    pub(in crate::hub) async fn owes_letters(&self, queue: &Declared, native: &Queue, mark: &Declared) -> Result<bool> {
         let is_due = |record: &v1::Record| expires_ms(record).is_some_and(|at| at <= mark.time_ms + mark.grace_ms);
         for partition in self.confirmed_partitions(native).await? {
             if overflows(queue, native, &partition) || self.has_record(native, &partition, &WAITING, &is_due).await? {
@@ -106,7 +106,7 @@ impl Hub {
         Ok(self.confirmed_partitions(native).await?.iter().any(|partition| partition.dead > 0))
     }
 
-    pub(super) async fn await_routing(&self, queue: &Declared) -> Result<()> {
+    pub(in crate::hub) async fn await_routing(&self, queue: &Declared) -> Result<()> {
         let routed = async {
             if let Some(in_memory) = self.exclusive(queue.id) {
                 let began = Instant::now();
@@ -283,6 +283,6 @@ fn expires_ms(record: &v1::Record) -> Option<i64> {
 }
 
 /// Waits between two looks, the longer the more time has passed.
-pub(super) async fn pause(began: Instant) {
+pub(in crate::hub) async fn pause(began: Instant) {
     sleep((began.elapsed() / 4).clamp(Duration::from_millis(5), Duration::from_secs(2))).await;
 }

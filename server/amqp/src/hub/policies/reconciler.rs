@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::hub::Hub;
+use crate::hub::log::agenda::Agenda;
 use crate::hub::storage::{HOLD, QUEUE_CONFIGS, changes};
-use crate::hub::sweep::agenda::Agenda;
 use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind};
 use crate::topology::names;
