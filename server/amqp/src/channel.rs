@@ -28,7 +28,8 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::access::quota::Rate;
 use tokio::sync::mpsc;
 
-use crate::hub::{Hub, Signal};
+use crate::hub::Hub;
+use crate::hub::live::Signal;
 use crate::message::Message;
 use crate::metrics::Counted;
 use crate::session::Session;
@@ -133,7 +134,7 @@ impl Channel {
             Ok(true) => self.send(&Method::ChannelCloseOk),
             Err(fault) if !fault.code.is_soft() => self.session.fail(fault),
             Err(fault) => {
-                self.hub.log_channel_error(&self.session.rights.origin, &fault);
+                self.hub.errors.log_channel_error(&self.session.rights.origin, &fault);
                 self.send(&Method::closing(self.number, &fault));
                 while let Some((command, _)) = inputs.recv().await {
                     // Both sides have closed at once.

@@ -72,7 +72,7 @@ pub(crate) async fn serve(
     match opened {
         Ok((session, channel_max)) => {
             let (_counted, heartbeat) = (Counted::new(&hub.metrics.connections), input.heartbeat);
-            let _registered = hub.register(&session);
+            let _registered = hub.live.register(&session);
             let mut reader = Reader::new(Arc::clone(&hub), Arc::clone(&session), input, channel_max);
             let read = async {
                 let end = tokio::select! {
@@ -81,7 +81,7 @@ pub(crate) async fn serve(
                     Err(end) = reader.run() => end,
                     fault = cut_off(&hub, &session) => fault.into(),
                     fault = session.rights.ended() => fault.into(),
-                    fault = hub.expelled(&session) => fault.into(),
+                    fault = hub.virtual_hosts.expelled(&session) => fault.into(),
                     () = ended(&mut stopping) => fault!(ConnectionForced, "broker shutdown").into(),
                 };
                 Box::pin(close(&hub, &session, reader, end)).await;
@@ -89,7 +89,7 @@ pub(crate) async fn serve(
             tokio::join!(biased; read, write(&session, output, heartbeat));
         }
         Err(End::Failed(fault)) => {
-            hub.log_closing(&origin, &fault);
+            hub.errors.log_closing(&origin, &fault);
             if handshake::send(&mut output, &Method::closing(0, &fault)).await.is_ok() {
                 await_close_ok(&mut input).await;
             }
@@ -102,7 +102,9 @@ pub(crate) async fn serve(
 /// Waits until the broker is cut off while the connection has consumers, which would otherwise wait here in vain.
 async fn cut_off(hub: &Hub, session: &Session) -> Fault {
     // The wait cannot fail, because the node holds the sender.
-    drop(hub.node().reach().subscribe().wait_for(|reach| reach.is_cut_off && session.consumers.get() > 0).await);
+    drop(
+        hub.cluster.node().reach().subscribe().wait_for(|reach| reach.is_cut_off && session.consumers.get() > 0).await,
+    );
     fault!(ConnectionForced, "this broker reaches no majority of its cluster; try another one")
 }
 
@@ -114,7 +116,7 @@ async fn close(hub: &Hub, session: &Session, mut reader: Reader, end: End) {
         channels.recv().await;
         let queues = session.exclusive_queues.lock().iter().copied().collect();
         // After a failure, the sweep removes them.
-        drop(hub.remove_own(queues).await);
+        drop(hub.declarations.remove_own(queues).await);
     };
     let mut finish = std::pin::pin!(futures_util::future::maybe_done(finish));
     let last = match end {
@@ -139,7 +141,7 @@ async fn close(hub: &Hub, session: &Session, mut reader: Reader, end: End) {
     }
     session.outbox.close();
     if let Some(Err(fault)) = &last {
-        hub.log_closing(&session.rights.origin, fault);
+        hub.errors.log_closing(&session.rights.origin, fault);
     }
     if last.is_some() {
         await_close_ok(&mut reader.input).await;

@@ -1,23 +1,30 @@
 //! What all connections of a broker share, and what the broker does for them in the cluster.
 //!
-//! - `log`: reads and writes the topology
-//! - `exchanges`, `queues`: find and change its entries; `storage`: the native queues behind them
-//! - `send`, `length`, `relay`, `transactions`: take messages to their queues
-//! - `virtual_hosts`: which of them a user may open or manage; `policies`, `connections`: what operators change
-//! - `dead_letters`, `sweep`, `history`: work without a connection
-//! - `endings`: deletes stored queues; `backlog`: what they still have to forward
-//! - `saved`: the topology for restores and standbys
-//! - `mirrored`: keeps messages for the queues of a mirror until they have their bindings
+//! Each part owns its state, and holds the parts that it calls. [`Hub::start`] builds them in the order of their
+//! dependencies, so none can call a later one:
+//!
+//! ```text
+//! cluster, live, log          the metadata; what lives in this broker's memory; the topology in `__amqp`
+//! declarations, storage       the entries of exchanges, queues and bindings; the native queues behind them
+//! mirrored, imports           what must wait until an import has brought the bindings
+//! policies, writers, queues   what a queue needs from its creation to its deletion
+//! publisher, dead_letters     take messages to their queues
+//! sweep                       removes what has ended without a method
+//! virtual_hosts, connections  what operators manage
+//! ```
+//!
+//! `saved` copies the topology for restores and standbys. `permitted` has the proofs that changes need.
 
+mod alerts;
+mod cluster;
 mod connections;
 mod dead_letters;
 mod declarations;
-mod history;
+mod error_log;
 mod imports;
-mod length;
+pub(crate) mod live;
 pub(crate) mod log;
-mod managed;
-pub(crate) mod mirrored;
+mod mirrored;
 pub(crate) mod permitted;
 mod policies;
 pub(crate) mod publisher;
@@ -28,243 +35,200 @@ mod sweep;
 pub(crate) mod virtual_hosts;
 mod writers;
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-use futures_util::task::AtomicWaker;
-use parking_lot::{Mutex, RwLock};
-use tidelog_broker::access::Access;
-use tidelog_broker::connections::Attempts;
-use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::finding::Finding;
+use tidelog_broker::mirrors::DeletionCheck;
 use tidelog_broker::queues::managed::RegisteredManager;
-use tidelog_broker::removal::Removal;
 use tidelog_broker::replicas::Node;
-use tidelog_link::{Home, OwnClient, OwnProducer, ProducerSettings, WhenFull};
-use tidelog_log::LogIdentity;
-use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
-use tidelog_raft::metadata::MetadataState;
-use tokio::sync::{Notify, mpsc, watch};
+use tidelog_link::Home;
+use tidelog_proto::security::Name;
+use tokio::sync::{mpsc, watch};
 
-use crate::errors::{PATIENCE, unavailable};
-use crate::exclusive::{Dead, ExclusiveQueue};
+use self::alerts::LetterAlerts;
+use self::cluster::Cluster;
+use self::connections::ConnectionList;
+use self::dead_letters::DeadLetterForwarder;
+use self::dead_letters::publisher::LetterPublisher;
+use self::dead_letters::routes::LetterRouter;
+use self::declarations::Declarations;
+use self::error_log::ErrorLog;
+use self::imports::Imports;
+use self::live::LiveEntries;
+use self::log::TopologyLog;
+use self::mirrored::{UnboundQueues, check_bound};
+use self::policies::PolicyEditor;
+use self::policies::reconciler::PolicyReconciler;
+use self::publisher::Publisher;
+use self::publisher::relay::Relay;
+use self::publisher::router::Router;
+use self::publisher::transactions::Transactions;
+use self::queues::Queues;
+use self::queues::consumers::Consumers;
+use self::queues::endings::QueueDeleter;
+use self::storage::QueueStorage;
+use self::storage::backlog::Backlog;
+use self::storage::native::NativeQueues;
+use self::sweep::Sweeper;
+use self::sweep::expiry::QueueExpiry;
+use self::virtual_hosts::VirtualHosts;
+use self::writers::FormerWriters;
+use crate::exclusive::Dead;
 use crate::metrics::Metrics;
 use crate::topology::Topology;
-use crate::topology::entry::{Id, new_id};
-use crate::wire::fault::{Fault, Result};
+use crate::wire::fault::{Result, ensure};
 
-/// The largest `batch_bytes_max` of a topic.
-const BATCH_BYTES_MAX: u32 = 17_760_256;
-
-/// The buffer never fills, so that a queue without a leader stops no other. Connections limit what they publish.
-const PRODUCER: ProducerSettings = ProducerSettings {
-    batch_bytes_max: BATCH_BYTES_MAX,
-    buffer_bytes: u32::MAX as usize,
-    delivery_timeout: PATIENCE,
-    when_full: WhenFull::Retry,
-    sends_by_id: true,
-};
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Starts the client ID of each queue member that the listener runs.
-pub(crate) const MEMBER_PREFIX: &str = "amqp: ";
-
+/// Hands the parts out to connections and to the management API. No part knows the hub.
 pub(crate) struct Hub {
-    pub(crate) home: Arc<Home>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) topology: RwLock<Topology>,
-    metadata: watch::Receiver<MetadataState>,
-    client: OwnClient,
-    producer: OwnProducer,
-    /// For the work that no client has asked for.
-    own_access: Access,
-    log: log::Log,
-    relay: publisher::relay::Relay,
-    transactions: publisher::transactions::Pool,
-    /// The consumers and exclusive queues of this broker. The sweep removes its entries that are not here.
-    live: Mutex<HashMap<Id, Live>>,
-    connections: connections::Connections,
-    dead: mpsc::UnboundedSender<Dead>,
-    stuck: dead_letters::Stuck,
-    recent_rules: writers::RecentRules,
-    /// Wakes the sweep when a queue has ended.
-    ended: Notify,
-    started_ms: i64,
-    closings: Attempts,
-    channel_errors: Attempts,
-    failures: Attempts,
-    /// Publishes to the native name of a queue of another virtual host.
-    strays: Attempts,
-    /// Publishes that are refused because the queues of a mirror lack their bindings.
-    unbound: Attempts,
-    mirrored_hosts: Mutex<mirrored::Hosts>,
-}
-
-#[derive(Clone)]
-enum Live {
-    Consumer(Arc<Signal>),
-    Queue(Arc<ExclusiveQueue>),
-}
-
-/// Tells a channel that the topology has news about its consumers.
-#[derive(Debug, Default)]
-pub(crate) struct Signal {
-    is_raised: AtomicBool,
-    waker: AtomicWaker,
-}
-
-/// Keeps the entry of a consumer from being swept.
-pub(crate) struct Lease {
-    pub(crate) id: Id,
-    hub: Arc<Hub>,
+    pub(crate) errors: ErrorLog,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) live: Arc<LiveEntries>,
+    pub(crate) log: Arc<TopologyLog>,
+    pub(crate) declarations: Arc<Declarations>,
+    pub(crate) native: Arc<NativeQueues>,
+    pub(crate) storage: Arc<QueueStorage>,
+    pub(crate) unbound: Arc<UnboundQueues>,
+    pub(crate) imports: Arc<Imports>,
+    pub(crate) backlog: Arc<Backlog>,
+    pub(crate) reconciler: Arc<PolicyReconciler>,
+    pub(crate) policies: PolicyEditor,
+    pub(crate) deleter: Arc<QueueDeleter>,
+    pub(crate) queues: Arc<Queues>,
+    pub(crate) consumers: Arc<Consumers>,
+    pub(crate) relay: Arc<Relay>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) publisher: Arc<Publisher>,
+    pub(crate) transactions: Transactions,
+    pub(crate) letter_router: Arc<LetterRouter>,
+    pub(crate) letter_publisher: Arc<LetterPublisher>,
+    pub(crate) virtual_hosts: VirtualHosts,
+    pub(crate) connections: Arc<ConnectionList>,
+    alerts: Arc<LetterAlerts>,
+    writers: Arc<FormerWriters>,
 }
 
 /// Returns the alerts of the listener.
 pub fn findings(node: &Node) -> Vec<Finding> {
     let Some(hub) = Hub::of(node) else { return Vec::new() };
-    [hub.stuck_letters(), hub.incomplete_imports(), hub.waiting_publishers()].concat()
+    [hub.alerts.stuck_letters(), hub.imports.incomplete_imports(), hub.unbound.waiting_publishers()].concat()
 }
 
 impl Hub {
+    /// Builds the parts, and starts their tasks.
+    pub(crate) async fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
+        let (dead, of_exclusive_queues) = mpsc::unbounded_channel();
+        let hub = Arc::new(Self::new(Arc::clone(&home), metrics, dead).await?);
+        let Self { cluster, live, log, declarations, native, storage, alerts, writers, .. } = &*hub;
+
+        let extensions = &cluster.node().plane.extensions;
+        extensions.get_or_init(|| Arc::downgrade(&hub));
+        let weak = Arc::downgrade(storage);
+        extensions.get_or_init(|| RegisteredManager(weak));
+        storage.offer_history();
+
+        let sweeper = Sweeper::new(cluster, live, log, declarations, storage, &hub.deleter, &hub.consumers);
+        let expiry = QueueExpiry::new(cluster, alerts, log, native, storage, &hub.deleter);
+        let (watched, watched_changes) = watch::channel(None);
+        let forwarder =
+            DeadLetterForwarder::new(cluster, alerts, log, storage, &hub.imports, writers, &hub.letter_publisher);
+
+        home.spawn(Arc::clone(log).follow());
+        home.spawn(sweeper.run(watched));
+        home.spawn(expiry.run(watched_changes));
+        home.spawn(forwarder.run());
+        home.spawn(Arc::clone(&hub.letter_publisher).forward_exclusive(of_exclusive_queues));
+        home.spawn(Arc::clone(&hub.reconciler).run());
+        home.spawn(Arc::clone(&hub.connections).run());
+        writers.note_rules();
+        home.spawn(Arc::clone(writers).follow_rules());
+        home.spawn(Arc::clone(writers).run());
+        home.watch_brokers();
+        Ok(hub)
+    }
+
     fn of(node: &Node) -> Option<Arc<Self>> {
         node.plane.extensions.get::<Weak<Self>>()?.upgrade()
     }
 
-    pub(crate) async fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
-        let client = OwnClient::new(&home, REQUEST_TIMEOUT)?;
-        let settings =
-            ProducerSettings { delivery_timeout: Duration::from_secs(120), when_full: WhenFull::Outlast, ..PRODUCER };
-        let (dead, of_exclusive_queues) = mpsc::unbounded_channel();
-        let hub = Arc::new(Self {
-            metadata: home.node.metadata.state(),
-            started_ms: home.node.clock().now_ms(),
-            own_access: Access::own(&home.node.plane.gate),
-            home,
+    async fn new(home: Arc<Home>, metrics: Arc<Metrics>, dead: mpsc::UnboundedSender<Dead>) -> Result<Self> {
+        let cluster = Arc::new(Cluster::new(home)?);
+        let alerts = Arc::new(LetterAlerts::new());
+        let live = Arc::new(LiveEntries::new(&cluster, &metrics, dead));
+        let log = Arc::new(TopologyLog::new(&cluster, &live).await?);
+
+        let declarations = Arc::new(Declarations::new(&cluster, &live, &log));
+        let native = Arc::new(NativeQueues::new(&cluster));
+        let storage = Arc::new(QueueStorage::new(&cluster, &live, &log, &native));
+        let unbound = Arc::new(UnboundQueues::new(&cluster, &log));
+        let imports = Arc::new(Imports::new(&cluster, &log, &declarations, &unbound));
+        let backlog = Arc::new(Backlog::new(&cluster, &live, &log, &native, &storage, &unbound));
+
+        let reconciler = Arc::new(PolicyReconciler::new(&cluster, &alerts, &log, &declarations, &native, &storage));
+        let writers = Arc::new(FormerWriters::new(&cluster, &log, &storage));
+        let deleter = Arc::new(QueueDeleter::new(&cluster, &log, &declarations, &native, &storage, &backlog));
+        let queues = Arc::new(Queues::new(&cluster, &log, &declarations, &storage, &reconciler, &writers, &deleter));
+        let consumers = Arc::new(Consumers::new(&live, &log, &declarations, &storage, &deleter));
+
+        let relay = Arc::new(Relay::new(&cluster, &live, &log));
+        let router = Arc::new(Router::new(&log, &declarations, &storage, &queues, &metrics));
+        let publisher = Arc::new(Publisher::new(&cluster, &live, &storage, &relay).await?);
+        let letter_router = Arc::new(LetterRouter::new(&cluster, &log, &storage, &unbound, &router, &metrics));
+        let letter_publisher =
+            Arc::new(LetterPublisher::new(&cluster, &alerts, &log, &storage, &imports, &publisher, &letter_router));
+
+        Ok(Self {
+            errors: ErrorLog::new(&metrics),
+            policies: PolicyEditor::new(&cluster, &log, &backlog, &reconciler),
+            transactions: Transactions::new(&cluster, &storage),
+            virtual_hosts: VirtualHosts::new(&cluster, &log, &declarations),
+            connections: Arc::new(ConnectionList::new(&cluster, &live, &log)),
             metrics,
-            topology: RwLock::default(),
-            producer: client.producer(settings).await.map_err(unavailable)?,
-            log: log::Log::new(&client).await?,
-            client,
-            relay: publisher::relay::Relay::default(),
-            transactions: publisher::transactions::Pool::default(),
-            live: Mutex::default(),
-            connections: connections::Connections::default(),
-            dead,
-            stuck: dead_letters::Stuck::default(),
-            recent_rules: writers::RecentRules::default(),
-            ended: Notify::new(),
-            closings: Attempts::default(),
-            channel_errors: Attempts::default(),
-            strays: Attempts::default(),
-            unbound: Attempts::default(),
-            mirrored_hosts: Mutex::default(),
-            failures: Attempts::default(),
-        });
-        let extensions = &hub.node().plane.extensions;
-        let weak = extensions.get_or_init(|| Arc::downgrade(&hub)).clone();
-        extensions.get_or_init(|| RegisteredManager(weak));
-        hub.home.spawn(Arc::clone(&hub).follow());
-        hub.home.spawn(Arc::clone(&hub).sweep());
-        hub.home.spawn(Arc::clone(&hub).supervise_dead_letters());
-        hub.home.spawn(Arc::clone(&hub).forward_exclusive(of_exclusive_queues));
-        hub.home.spawn(Arc::clone(&hub).supervise_policies());
-        hub.home.spawn(Arc::clone(&hub).supervise_connections());
-        hub.note_rules();
-        hub.home.spawn(Arc::clone(&hub).follow_rules());
-        hub.home.spawn(Arc::clone(&hub).supervise_writers());
-        hub.offer_history();
-        hub.home.watch_brokers();
-        Ok(hub)
-    }
-
-    pub(crate) fn node(&self) -> &Node {
-        &self.home.node
-    }
-
-    pub(crate) fn me(&self) -> BrokerId {
-        self.node().config.node_id
-    }
-
-    /// Returns an exclusive queue of this broker.
-    pub(crate) fn exclusive(&self, id: Id) -> Option<Arc<ExclusiveQueue>> {
-        if let Live::Queue(queue) = self.live.lock().get(&id)? { Some(Arc::clone(queue)) } else { None }
-    }
-
-    /// Logs why the broker closes a connection, at most once a minute.
-    pub(crate) fn log_closing(&self, origin: &Origin, fault: &Fault) {
-        self.metrics.errors.inc();
-        if let Some(attempts) = self.closings.count() {
-            tracing::warn!(client = %origin.address, attempts, reason = fault.text, "AMQP client disconnected");
-        }
-    }
-
-    /// Logs why the broker closes a channel, as a warning at most once a minute.
-    pub(crate) fn log_channel_error(&self, origin: &Origin, fault: &Fault) {
-        self.metrics.errors.inc();
-        if let Some(channels) = self.channel_errors.count() {
-            tracing::warn!(client = %origin.address, channels, error = fault.text, "AMQP channel closed");
-        } else {
-            tracing::debug!(client = %origin.address, error = fault.text, "AMQP channel closed");
-        }
-    }
-
-    /// Logs why a message was not stored, which a nack cannot say, at most once a minute.
-    pub(crate) fn log_failure(&self, outcome: &publisher::Outcome) {
-        if let publisher::Outcome::Failed(error) = outcome
-            && let Some(messages) = self.failures.count()
-        {
-            tracing::warn!(error, messages, "failed to store an AMQP message");
-        }
-    }
-
-    fn lease(self: &Arc<Self>, signal: &Arc<Signal>) -> Lease {
-        let id = new_id();
-        self.live.lock().insert(id, Live::Consumer(Arc::clone(signal)));
-        Lease { id, hub: Arc::clone(self) }
-    }
-
-    pub(crate) fn count(&self, reason: Removal, removed: u64) {
-        if removed > 0 {
-            self.node().plane.metrics.removed(reason, removed);
-        }
-    }
-
-    fn now_ms(&self) -> i64 {
-        self.node().clock().now_ms()
-    }
-
-    fn metadata(&self) -> MetadataState {
-        self.metadata.borrow().clone()
-    }
-
-    /// Checks whether this broker leads `__amqp`.
-    fn leads_topology(&self) -> bool {
-        self.log_topic().and_then(|topic_id| self.leader(topic_id, 0)) == Ok(self.me())
-    }
-
-    fn leader(&self, topic_id: TopicId, partition: u32) -> Result<BrokerId> {
-        let leadership = self.node().leadership(LogIdentity { topic_id, partition: PartitionId::new(partition) });
-        leadership.and_then(|it| it.leader).ok_or_else(|| tidelog_client::CallError::NoLeader.into())
+            cluster,
+            live,
+            log,
+            declarations,
+            native,
+            storage,
+            unbound,
+            imports,
+            backlog,
+            reconciler,
+            deleter,
+            queues,
+            consumers,
+            relay,
+            router,
+            publisher,
+            letter_router,
+            letter_publisher,
+            alerts,
+            writers,
+        })
     }
 }
 
-impl Signal {
-    pub(crate) fn raise(&self) {
-        self.is_raised.store(true, Ordering::Release);
-        self.waker.wake();
-    }
-
-    pub(crate) fn take(&self, context: &std::task::Context<'_>) -> bool {
-        self.waker.register(context.waker());
-        self.is_raised.swap(false, Ordering::Acquire)
-    }
+/// Lets the deletion of a mirror ask this listener first, even before it has had a client.
+pub(crate) fn guard_mirrors(node: &Arc<Node>) {
+    let weak = Arc::downgrade(node);
+    node.plane.extensions.get_or_init(|| {
+        DeletionCheck(Box::new(move |mirror| {
+            let node = weak.upgrade();
+            Box::pin(async move {
+                let Some(node) = node else { return Ok(()) };
+                check_deletion(&node, &mirror).await.map_err(|fault| fault.reason().to_owned())
+            })
+        }))
+    });
 }
 
-impl Drop for Lease {
-    fn drop(&mut self) {
-        self.hub.live.lock().remove(&self.id);
+async fn check_deletion(node: &Node, mirror: &Name) -> Result<()> {
+    if let Some(hub) = Hub::of(node) {
+        hub.log.catch_up().await?;
+        return check_bound(&hub.cluster.metadata(), &hub.log.topology(), mirror);
     }
+    let state = node.metadata.state().borrow().clone();
+    ensure!(state.topic_by_name(&log::name()).is_none(), Unavailable, "the AMQP listener is starting; try again");
+    // With AMQP off, nothing could confirm the bindings.
+    if node.config.amqp { check_bound(&state, &Topology::default(), mirror) } else { Ok(()) }
 }

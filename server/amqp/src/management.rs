@@ -94,11 +94,11 @@ impl Call<'_> {
         let parts = parts_of(method, path)?;
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         self.access.authenticated()?;
-        self.hub.prepare().await?;
-        self.hub.catch_up().await?;
+        self.hub.log.prepare().await?;
+        self.hub.log.catch_up().await?;
         if let (Some(fingerprint), [_, host, ..]) = (self.parameter("import")?, parts.as_slice()) {
-            self.hub.admit(self.rights, host)?;
-            self.hub.current_import(host, &fingerprint)?;
+            self.hub.virtual_hosts.admit(self.rights, host)?;
+            self.hub.imports.current_import(host, &fingerprint)?;
         }
         match (method, parts.as_slice()) {
             ("GET", ["vhosts"]) => Ok(self.list_virtual_hosts()),
@@ -154,8 +154,8 @@ impl Call<'_> {
 
     /// Checks that a connection of the caller could open a virtual host.
     async fn open(&self, virtual_host: &str) -> Result<()> {
-        self.hub.admit(self.rights, virtual_host)?;
-        let opened = self.hub.open_virtual_host(self.rights, virtual_host).await;
+        self.hub.virtual_hosts.admit(self.rights, virtual_host)?;
+        let opened = self.hub.virtual_hosts.open_virtual_host(self.rights, virtual_host).await;
         opened.map_err(
             |fault| if fault.code == Code::NotAllowed { Code::NotFound.because(&fault.reason()) } else { fault },
         )
@@ -163,9 +163,9 @@ impl Call<'_> {
 
     /// Checks that a virtual host exists, so that a mistyped name does not pass for an empty one.
     fn check_exists(&self, virtual_host: &str) -> Result<()> {
-        self.hub.admit(self.rights, virtual_host)?;
+        self.hub.virtual_hosts.admit(self.rights, virtual_host)?;
         ensure!(
-            self.hub.has_virtual_host(virtual_host),
+            self.hub.virtual_hosts.has_virtual_host(virtual_host),
             NotFound,
             "no vhost '{virtual_host}'; an import or its first declaration creates it"
         );

@@ -1,6 +1,7 @@
 //! Accepts the connections of AMQP clients. Until a cluster has its first, nothing else runs.
 
 pub(crate) mod api;
+mod relay;
 
 use std::sync::Arc;
 
@@ -16,9 +17,9 @@ use tidelog_raft::peers::Connector;
 use tokio::sync::mpsc;
 use tonic::service::Routes;
 
+use self::relay::RelayService;
 use crate::connection;
-use crate::hub::publisher::relay::RelayService;
-use crate::hub::{Hub, log, mirrored, saved};
+use crate::hub::{Hub, guard_mirrors, log, saved};
 use crate::metrics::Metrics;
 
 enum Accepted {
@@ -40,7 +41,7 @@ pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Runni
     let ((sender, accepted), relay) = (mpsc::unbounded_channel(), RelayService::default());
     node.plane.extensions.get_or_init(|| api::Api::new(sender.clone()));
     node.plane.extensions.get_or_init(|| RegisteredTopology(&saved::Saved));
-    mirrored::guard_mirrors(node);
+    guard_mirrors(node);
     let server = node.config.amqp.then_some(sender);
     node.plane.listeners.register(Arc::new(AmqpListener {
         server,
@@ -73,7 +74,7 @@ async fn serve(
     };
     relay.0.get_or_init(|| Arc::downgrade(&hub));
     while let Some(client) = if next.is_some() { next.take() } else { accepted.recv().await } {
-        let home = &hub.home;
+        let home = hub.cluster.home();
         let hub = Arc::clone(&hub);
         match client {
             Accepted::Connection(stream, origin) => {
@@ -90,7 +91,7 @@ impl Listener for AmqpListener {
     }
 
     fn rules_warning(&self) -> Option<String> {
-        self.relay.0.get()?.upgrade()?.overlapping_rule()
+        self.relay.0.get()?.upgrade()?.virtual_hosts.overlapping_rule()
     }
 
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {

@@ -11,7 +11,7 @@ use tokio::time::{Sleep, sleep};
 use super::stall::Stall;
 use super::{Channel, PUBLISH};
 use crate::errors::unavailable;
-use crate::hub::publisher::{Outcome, Sending};
+use crate::hub::publisher::copy::{Outcome, Sending};
 use crate::session::meter::Charge;
 use crate::wire::fault::{Fault, Result};
 use crate::wire::method::Method;
@@ -62,7 +62,7 @@ impl Channel {
             }
             for step in &mut confirms.steps {
                 let Step::Copy(copy) = step else { continue };
-                copy.end_if_deleted(hub);
+                hub.publisher.end_if_deleted(copy);
             }
         }
         let send = |method: Option<Method>| method.iter().for_each(|it| session.outbox.send(*number, it, None));
@@ -78,7 +78,7 @@ impl Channel {
                     match (*tag, std::mem::take(&mut confirms.outcome)) {
                         (Some(tag), Outcome::Done) => ack = Some(Method::Ack { tag, multiple: ack.is_some() }),
                         (Some(tag), outcome) => {
-                            hub.log_failure(&outcome);
+                            hub.publisher.log_failure(&outcome);
                             send(ack.take());
                             send(Some(Method::Nack { tag, multiple: false, requeue: false }));
                         }

@@ -63,7 +63,7 @@ impl Channel {
         let priority =
             priority.ok_or_else(|| fault!(PreconditionFailed, "x-priority must be an integer of 32 bits"))?;
         if priority != 0 {
-            self.hub.check_upgraded("x-priority")?;
+            self.hub.cluster.check_upgraded("x-priority")?;
         }
         ensure!(
             arguments.entries().get("x-stream-offset").is_none(),
@@ -77,7 +77,7 @@ impl Channel {
             let (queue, permits) = self.readable(access, queue).await?;
             (queue, Some(permits))
         };
-        let (feed, lease) = if let Some(in_memory) = self.hub.exclusive(queue.id) {
+        let (feed, lease) = if let Some(in_memory) = self.hub.live.exclusive(queue.id) {
             let id = new_id();
             let items = in_memory.subscribe(id, exclusive, priority)?;
             (Feed::Exclusive(in_memory, Some((id, items))), None)
@@ -85,7 +85,10 @@ impl Channel {
             let entry =
                 Entry { exclusive, priority: priority.into(), ..self.session.named(Kind::Consumer, tag.clone()) };
             let permits = permits.ok_or_else(|| fault!(NotFound, "no {queue}"))?;
-            (self.feed(&permits, &queue, &tag, priority)?, Some(self.hub.attach(&queue, entry, &self.signal).await?))
+            (
+                self.feed(&permits, &queue, &tag, priority)?,
+                Some(self.hub.consumers.attach(&queue, entry, &self.signal).await?),
+            )
         };
         let _counted = [&self.session.consumers, &self.hub.metrics.consumers].map(Counted::new);
         let timeout = ack_timeout(&self.hub, &queue, exclusive);
@@ -118,11 +121,11 @@ impl Channel {
             let _ = source.poll_settled(&mut no_wait());
             let Role::Consumer(consumer) = std::mem::replace(&mut source.role, Role::Cancelled) else { continue };
             leases.extend(consumer.lease);
-            let is_unused = self.hub.exclusive(source.queue.id).is_some_and(|queue| queue.counts().1 == 0);
+            let is_unused = self.hub.live.exclusive(source.queue.id).is_some_and(|queue| queue.counts().1 == 0);
             abandoned.extend((is_unused && source.queue.auto_delete).then_some(source.queue.id));
         }
-        self.hub.remove_own(abandoned).await?;
-        self.hub.detach(leases.iter().map(|lease| lease.id).collect()).await
+        self.hub.declarations.remove_own(abandoned).await?;
+        self.hub.consumers.detach(leases.iter().map(|lease| lease.id).collect()).await
     }
 
     /// Delivers the messages that are on their way to a consumer that cancels, as RabbitMQ does. Without acks, a client
@@ -153,9 +156,9 @@ impl Channel {
     pub(super) async fn get(&mut self, access: &Access, name: String, no_ack: bool) -> Result<bool> {
         self.barrier().await?;
         let (queue, permits) = self.readable(access, name).await?;
-        self.hub.touch(&queue).await?;
+        self.hub.queues.touch(&queue).await?;
         let (began, frame_max, mut used) = (Instant::now(), self.session.outbox.frame_max, None);
-        while let (ready @ 1.., _) = self.hub.counts(&queue).await?
+        while let (ready @ 1.., _) = self.hub.storage.counts(&queue).await?
             && (used.is_none() || began.elapsed() < ARRIVAL_TIMEOUT)
         {
             let id = *used.insert(self.getter(&permits, &queue)?);
@@ -335,7 +338,7 @@ impl Channel {
                 continue;
             };
             *timeout = ack_timeout(&self.hub, &source.queue, *is_exclusive);
-            let topology = self.hub.topology.read();
+            let topology = self.hub.log.topology();
             let first = topology.of(source.queue.id, Kind::Consumer).next().map(|first| first.id);
             *is_preferred |= topology.of(source.queue.id, Kind::Consumer).any(|other| other.priority < 0);
             *is_active = !source.queue.own_options.has_single_consumer || first == Some(lease.id);
@@ -358,7 +361,10 @@ impl Channel {
         ensure!(no_ack, PreconditionFailed, "reply consumer cannot acknowledge");
         ensure!(self.reply_queue().is_none(), PreconditionFailed, "reply consumer already set");
         let entry = Entry { exclusive: true, auto_delete: true, ..self.session.named(Kind::Queue, REPLY_TO.into()) };
-        Ok(Arc::new(Declared::new(self.hub.open_exclusive(&self.session, entry.clone()).declared.id, entry)))
+        Ok(Arc::new(Declared::new(
+            self.hub.declarations.open_exclusive(&self.session, entry.clone()).declared.id,
+            entry,
+        )))
     }
 
     /// Returns the source for `basic.get`.
@@ -375,12 +381,12 @@ impl Channel {
     fn feed(&self, permits: &MemberPermits, queue: &Declared, purpose: &str, priority: i32) -> Result<Feed> {
         if queue.exclusive {
             return Ok(Feed::Exclusive(
-                self.hub.exclusive(queue.id).ok_or_else(|| fault!(NotFound, "no {queue}"))?,
+                self.hub.live.exclusive(queue.id).ok_or_else(|| fault!(NotFound, "no {queue}"))?,
                 None,
             ));
         }
         let name = format!("{} at {}, {purpose}", self.session.client_name(), self.session.rights.origin.address);
-        self.hub.join(permits, &queue.native, queue.topic(), &name, priority).map(Feed::Stored)
+        self.hub.storage.join(permits, &queue.native, queue.topic(), &name, priority).map(Feed::Stored)
     }
 
     fn add_source(&mut self, source: Source) -> u64 {
@@ -402,5 +408,5 @@ fn ack_timeout(hub: &Hub, queue: &Declared, is_exclusive: bool) -> Option<AckTim
     if !applies || queue.exclusive {
         return None;
     }
-    Some(AckTimeout { limit: hub.lock_max(queue)?, check: Box::pin(sleep(Duration::ZERO)) })
+    Some(AckTimeout { limit: hub.reconciler.lock_max(queue)?, check: Box::pin(sleep(Duration::ZERO)) })
 }

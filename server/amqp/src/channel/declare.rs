@@ -10,7 +10,7 @@ use tidelog_proto::security::{Operation, Resource};
 use super::{Channel, unexpected};
 use crate::errors::{Retries, unavailable};
 use crate::hub::permitted::MayClaim;
-use crate::hub::publisher::reply_queue;
+use crate::hub::publisher::router::reply_queue;
 use crate::session::rights::{access_to, on_topic};
 use crate::topology::arguments::Options;
 use crate::topology::entry::{Declared, Entry, Kind, key_of, new_id};
@@ -32,7 +32,7 @@ struct Binding {
 impl Channel {
     /// Returns the answer, and whether the client does not wait for it.
     pub(crate) async fn change_topology(&mut self, access: &Access, method: Method) -> Result<(bool, Method)> {
-        self.hub.catch_up().await?;
+        self.hub.log.catch_up().await?;
         let (binding, is_added, answer) = match method {
             Method::ExchangeDeclare { name, kind, passive, durable, auto_delete, internal, no_wait, arguments } => {
                 let (named, arguments) = (self.session.named(Kind::Exchange, name), arguments.bytes().to_vec());
@@ -53,8 +53,8 @@ impl Channel {
                 self.barrier().await?;
                 let queue = self.queue(access, name, &|queue| self.may_purge(access, queue).map(drop)).await?;
                 let permit = self.may_purge(access, &queue)?;
-                let purged = self.hub.purge(&permit, &queue).await?;
-                self.hub.count(Removal::AmqpPurged, purged);
+                let purged = self.hub.storage.purge(&permit, &queue).await?;
+                self.hub.cluster.count(Removal::AmqpPurged, purged);
                 return Ok((no_wait, Method::QueuePurgeOk { messages: capped(purged) }));
             }
             Method::QueueDelete { name, if_unused, if_empty, no_wait } => {
@@ -90,14 +90,15 @@ impl Channel {
         let name = name.ok_or_else(|| fault!(NotFound, "no previously declared queue"))?;
         let wanted = self.session.named(Kind::Queue, name);
         self.may_describe(access, &wanted).await?;
-        let queue = self.hub.find_queue(&wanted, may_claim).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
+        let queue =
+            self.hub.queues.find_queue(&wanted, may_claim).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
         self.check_owner(&queue, queue.exclusive).map(|()| queue)
     }
 
     /// Like [`Channel::queue`], but a dormant queue is missing, so that no publisher relies on it.
     async fn unexpired_queue(&self, access: &Access, name: String, may_claim: MayClaim<'_>) -> Result<Arc<Declared>> {
         let queue = self.queue(access, name, may_claim).await?;
-        ensure!(!self.hub.topology.read().is_dormant(&queue), NotFound, "no {queue}");
+        ensure!(!self.hub.log.topology().is_dormant(&queue), NotFound, "no {queue}");
         Ok(queue)
     }
 
@@ -105,7 +106,7 @@ impl Channel {
         ensure!(!name.is_empty(), AccessRefused, "operation not permitted on the default exchange");
         let wanted = self.session.named(Kind::Exchange, name);
         on_topic::<DescribeTopic>(&self.in_host(access), &wanted.native())?;
-        self.hub.find_exchange(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))
+        self.hub.declarations.find_exchange(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))
     }
 
     async fn declare_exchange(&self, access: &Access, wanted: Entry, is_passive: bool) -> Result<()> {
@@ -118,7 +119,7 @@ impl Channel {
             check_name(&wanted)?;
             let permit = on_topic::<CreateTopic>(access, &wanted.native())?;
             self.may_pass_on(access, &wanted, &Options::of(&wanted)?)?;
-            self.hub.declare_exchange(&permit, wanted.clone()).await?;
+            self.hub.declarations.declare_exchange(&permit, wanted.clone()).await?;
         }
     }
 
@@ -126,16 +127,17 @@ impl Channel {
         ensure!(!name.starts_with("amq."), AccessRefused, "deletion of system exchange '{name}' not allowed");
         let Some(exchange) = or_missing(self.exchange(access, name).await.map(Some))? else { return Ok(()) };
         let permit = on_topic::<DeleteTopic>(access, &exchange.native)?;
-        let is_in_use = self.hub.topology.read().is_in_use(exchange.id);
+        let is_in_use = self.hub.log.topology().is_in_use(exchange.id);
         ensure!(!(if_unused && is_in_use), PreconditionFailed, "{exchange} in use");
         self.await_letters(&exchange).await?;
-        self.hub.delete_exchange(&permit, &exchange).await
+        self.hub.declarations.delete_exchange(&permit, &exchange).await
     }
 
     async fn declare_queue(&mut self, access: &Access, mut wanted: Entry, is_passive: bool) -> Result<Method> {
         // A server declares the address of a direct reply to see whether its caller still waits.
         if wanted.name.starts_with(REPLY_TO) {
-            let is_gone = |it: Arc<Declared>| it.broker() == self.hub.me() && self.hub.exclusive(it.id).is_none();
+            let is_gone =
+                |it: Arc<Declared>| it.broker() == self.hub.cluster.me() && self.hub.live.exclusive(it.id).is_none();
             ensure!(!reply_queue(&wanted.name).is_some_and(is_gone), NotFound, "no {wanted}");
             return Ok(Method::QueueDeclareOk { name: wanted.name, messages: 0, consumers: 1 });
         }
@@ -152,23 +154,23 @@ impl Channel {
             let declared = async {
                 self.may_describe(access, &wanted).await?;
                 // A look at a queue of another protocol does not claim it for this virtual host.
-                let copied = self.hub.with_copied_name(&wanted).native();
-                if self.hub.native_queue(&copied).is_some()
-                    && self.hub.entry_of_queue(&wanted).await?.is_none()
-                    && let Some(native) = self.hub.adoptable(&copied)
+                let copied = self.hub.storage.with_copied_name(&wanted).native();
+                if self.hub.cluster.native_queue(&copied).is_some()
+                    && self.hub.queues.entry_of_queue(&wanted).await?.is_none()
+                    && let Some(native) = self.hub.storage.adoptable(&copied)
                     && (is_passive || !wanted.exclusive && self.is_observer(access, &wanted))
                 {
                     if !is_passive {
                         self.may_create(access, &wanted, &Options::of(&wanted)?)?;
                     }
-                    return Box::pin(self.hub.native_counts(&native)).await;
+                    return Box::pin(self.hub.native.native_counts(&native)).await;
                 }
                 let queue = match is_passive {
                     true => self.unexpired_queue(access, wanted.name.clone(), &never_claim).await?,
                     false => self.create_queue(access, &mut wanted).await?,
                 };
-                self.hub.touch(&queue).await?;
-                self.hub.counts(&queue).await
+                self.hub.queues.touch(&queue).await?;
+                self.hub.storage.counts(&queue).await
             };
             match declared.await {
                 // Another client has deleted it meanwhile.
@@ -189,40 +191,40 @@ impl Channel {
         let retries = Retries::new();
         let mut is_permitted = false;
         loop {
-            match hub.entry_of_queue(wanted).await? {
+            match hub.queues.entry_of_queue(wanted).await? {
                 // A client that has lost its broker declares its queue again at another one.
-                Some(queue) if queue.exclusive && !hub.node().is_up(queue.broker()) => {
+                Some(queue) if queue.exclusive && !hub.cluster.node().is_up(queue.broker()) => {
                     let permit = self.session.rights.on_queue::<AlterGroup>(&self.in_host(access), &queue)?;
-                    hub.remove_lost_queue(&permit, &queue).await?;
+                    hub.declarations.remove_lost_queue(&permit, &queue).await?;
                 }
                 // After a restore, a publisher may use a queue before its application declares the arguments.
                 Some(queue)
                     if !wanted.exclusive
                         && wanted.check_same(&queue).is_err()
                         && !self.is_observer(access, &queue)
-                        && hub.topology.read().is_replaceable(&queue) =>
+                        && hub.log.topology().is_replaceable(&queue) =>
                 {
                     wanted.native_name.clone_from(&queue.native_name);
                     wanted.creates_topic = false;
                     self.complete_new(wanted, &options)?;
                     let permit = self.may_create(access, wanted, &options)?;
-                    hub.remove_predecessor(&permit, queue.id).await?;
+                    hub.declarations.remove_predecessor(&permit, queue.id).await?;
                 }
                 Some(queue) => {
                     self.check_owner(&queue, wanted.exclusive)?;
                     wanted.check_same(&queue)?;
-                    if !hub.open(&queue).await? {
+                    if !hub.queues.open(&queue).await? {
                         // A failed creation removes the entry, which another user may have written.
                         (!is_permitted).then(|| self.may_create(access, &queue, &options)).transpose()?;
-                        hub.create_queue(access, &queue).await?;
-                    } else if hub.depends_on_other_user(access, &queue) {
+                        hub.queues.create_queue(access, &queue).await?;
+                    } else if hub.letter_router.depends_on_other_user(access, &queue) {
                         self.take_over(access, &queue).await?;
                     }
-                    hub.enforce_or_alert(&queue).await?;
+                    hub.reconciler.enforce_or_alert(&queue).await?;
                     return Ok(queue);
                 }
                 None => {
-                    let predecessor = match hub.choose_native_name(access, wanted).await {
+                    let predecessor = match hub.queues.choose_native_name(access, wanted).await {
                         Ok(predecessor) => predecessor,
                         Err(fault) => {
                             retries.after(fault).await?;
@@ -230,9 +232,9 @@ impl Channel {
                         }
                     };
                     let native = wanted.native();
-                    let is_native = hub.native_queue(&native).is_some();
+                    let is_native = hub.cluster.native_queue(&native).is_some();
                     ensure!(!(is_native && wanted.exclusive), ResourceLocked, "{wanted} is not exclusive");
-                    wanted.creates_topic = !wanted.exclusive && !is_native && !hub.has_topic(&native);
+                    wanted.creates_topic = !wanted.exclusive && !is_native && !hub.cluster.has_topic(&native);
                     wanted.is_adopted = is_native && !wanted.auto_delete && options == Options::default();
                     self.complete_new(wanted, &options)?;
                     let permit = self
@@ -240,10 +242,10 @@ impl Channel {
                         .map_err(|fault| self.with_leftover(access, wanted, fault))?;
                     is_permitted = true;
                     if let Some(predecessor) = predecessor {
-                        hub.remove_predecessor(&permit, predecessor).await?;
+                        hub.declarations.remove_predecessor(&permit, predecessor).await?;
                         tracing::warn!(queue = %native, "a new AMQP queue inherits the dead letters of a deleted one");
                     }
-                    hub.declare_queue(&permit, &self.session, wanted.clone()).await?;
+                    hub.declarations.declare_queue(&permit, &self.session, wanted.clone()).await?;
                 }
             }
         }
@@ -252,22 +254,22 @@ impl Channel {
     /// Gives a new queue its type, and checks that all brokers will understand its arguments.
     fn complete_new(&self, wanted: &mut Entry, options: &Options) -> Result<()> {
         if let Some(feature) = options.new_feature(wanted.exclusive) {
-            self.hub.check_upgraded(feature)?;
+            self.hub.cluster.check_upgraded(feature)?;
         }
-        self.hub.topology.read().choose_type(wanted);
+        self.hub.log.topology().choose_type(wanted);
         wanted.check_new()
     }
 
     /// Explains the refusal of a declaration that the rules of the virtual host would allow without an existing topic.
     fn with_leftover(&self, access: &Access, wanted: &Entry, fault: Fault) -> Fault {
         let native = wanted.native();
-        if fault.code != Code::AccessRefused || wanted.exclusive || self.hub.native_queue(&native).is_some() {
+        if fault.code != Code::AccessRefused || wanted.exclusive || self.hub.cluster.native_queue(&native).is_some() {
             return fault;
         }
         let group = Resource::Group(native.as_str());
         let needs_host = !access.may(Operation::Alter, group) && self.in_host(access).may(Operation::Alter, group);
         let letters = names::dead_letters(&native);
-        let leftover = [native, letters].into_iter().find(|topic| needs_host && self.hub.has_topic(topic));
+        let leftover = [native, letters].into_iter().find(|topic| needs_host && self.hub.cluster.has_topic(topic));
         leftover.map_or(fault, |topic| {
             fault!(
                 AccessRefused,
@@ -287,6 +289,7 @@ impl Channel {
             return Ok(());
         }
         self.hub
+            .letter_router
             .take_over(&to_queue, queue)
             .await
             .or_else(|fault| if fault.code == Code::AccessRefused { Ok(()) } else { Err(fault) })
@@ -296,7 +299,7 @@ impl Channel {
         self.barrier().await?;
         let queue = self.queue(access, name, &|queue| self.may_delete(access, queue).map(drop)).await?;
         let permit = self.may_delete(access, &queue)?;
-        self.hub.delete_checked(&permit, &queue, if_unused, if_empty).await
+        self.hub.deleter.delete_checked(&permit, &queue, if_unused, if_empty).await
     }
 
     async fn change_binding(&mut self, access: &Access, binding: Binding, is_added: bool) -> Result<()> {
@@ -316,21 +319,21 @@ impl Channel {
         check_binding(&source, &entry)?;
 
         // Applications repeat their declarations at each start.
-        if self.hub.topology.read().get(entry.binding_id()).is_some() == is_added {
+        if self.hub.log.topology().get(entry.binding_id()).is_some() == is_added {
             return Ok(());
         }
         if !is_added {
             let may_alter = self.may_alter(access, &target)?;
             self.await_letters(&source).await?;
-            return self.hub.unbind(may_alter, &entry).await;
+            return self.hub.declarations.unbind(may_alter, &entry).await;
         }
-        self.hub.bind(self.may_bind(access, &source, &target)?, source, target, entry).await
+        self.hub.declarations.bind(self.may_bind(access, &source, &target)?, source, target, entry).await
     }
 
     /// Lets the messages that were rejected so far take the present routes of an exchange.
     async fn await_letters(&mut self, exchange: &Declared) -> Result<()> {
         self.settled().await?;
-        Box::pin(self.hub.await_letters_through(exchange)).await
+        Box::pin(self.hub.backlog.await_letters_through(exchange)).await
     }
 
     fn check_owner(&self, queue: &Declared, is_exclusive: bool) -> Result<()> {

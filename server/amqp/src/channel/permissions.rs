@@ -20,8 +20,8 @@ use crate::wire::fault::{Result, ensure};
 impl Channel {
     /// Authorizes the use of a queue's name, whether the queue exists or not.
     pub(crate) async fn may_describe(&self, access: &Access, wanted: &Entry) -> Result<()> {
-        if self.hub.known(wanted).is_none() {
-            self.hub.catch_up().await?;
+        if self.hub.log.known(wanted).is_none() {
+            self.hub.log.catch_up().await?;
         }
         self.session
             .rights
@@ -46,12 +46,12 @@ impl Channel {
     pub(super) fn may_create(&self, caller: &Access, wanted: &Entry, options: &Options) -> Result<MayCreate> {
         let native = wanted.native();
         let ends_by_itself = wanted.auto_delete || options.expires_ms.is_some();
-        let is_native = self.hub.native_queue(&native).is_some();
+        let is_native = self.hub.cluster.native_queue(&native).is_some();
         // The rules of the virtual host grant no topic that was there before.
         let reuses_letters = options.next_exchange.is_some()
-            && !self.hub.inherits_letters(wanted)
-            && !self.hub.has_topic(&native)
-            && self.hub.has_topic(&names::dead_letters(&native));
+            && !self.hub.deleter.inherits_letters(wanted)
+            && !self.hub.cluster.has_topic(&native)
+            && self.hub.cluster.has_topic(&names::dead_letters(&native));
         let is_in_host = wanted.exclusive || wanted.creates_topic && !reuses_letters;
         let access = &if is_in_host { self.in_host(caller) } else { caller.clone() };
         if !is_native
@@ -65,20 +65,20 @@ impl Channel {
             self.session.rights.on_queue::<AlterGroup>(access, wanted)?;
         }
         if is_native {
-            let topic = self.hub.topic_of(native.clone());
+            let topic = self.hub.cluster.topic_of(native.clone());
             on_topic::<DescribeTopic>(access, &topic)?;
             if !options.configs().is_empty() || options.next_exchange.is_some() {
                 on_topic::<ReadTopic>(access, &topic)?;
             }
             let letters = names::dead_letters(&native);
             // The broker will consume the existing dead letters for this user.
-            if options.next_exchange.is_some() && self.hub.native_queue(&letters).is_some() {
+            if options.next_exchange.is_some() && self.hub.cluster.native_queue(&letters).is_some() {
                 on_queue::<ReadGroup>(access, &letters)?;
-                on_topic::<ReadTopic>(access, &self.hub.topic_of(letters))?;
+                on_topic::<ReadTopic>(access, &self.hub.cluster.topic_of(letters))?;
             }
         } else if !wanted.exclusive {
             self.session.rights.on_topic::<ReadTopic>(access, wanted, &native)?;
-            let is_compacted = self.hub.settings(&native).is_some_and(|topic| topic.cleanup_policy.compacts());
+            let is_compacted = self.hub.cluster.settings(&native).is_some_and(|topic| topic.cleanup_policy.compacts());
             ensure!(!is_compacted, PreconditionFailed, "{wanted} would lose messages in the compacted topic {native}");
             if options.next_exchange.is_some() {
                 on_topic::<CreateTopic>(access, &names::dead_letters(&native))?;
@@ -136,7 +136,7 @@ impl Channel {
     /// Returns the topic whose rules apply to the messages of an exchange or a queue, which need not exist.
     fn topic_of(&self, entry: &Entry) -> TopicName {
         let is_stored = entry.kind() == Kind::Queue && !entry.exclusive;
-        if is_stored { self.hub.topic_of(entry.native()) } else { entry.native() }
+        if is_stored { self.hub.cluster.topic_of(entry.native()) } else { entry.native() }
     }
 
     pub(super) fn in_host(&self, access: &Access) -> Access {
@@ -145,12 +145,16 @@ impl Channel {
 
     /// Returns the access to the queue with a name, which need not exist.
     fn to_queue(&self, access: &Access, name: &str) -> Access {
-        if self.hub.is_foreign(&self.session.virtual_host, name) { access.clone() } else { self.in_host(access) }
+        if self.hub.storage.is_foreign(&self.session.virtual_host, name) {
+            access.clone()
+        } else {
+            self.in_host(access)
+        }
     }
 
     /// Returns the entry of a queue, or else one with only its name.
     fn entry_named(&self, name: &str) -> Entry {
         let wanted = self.session.named(Kind::Queue, name.to_owned());
-        self.hub.known(&wanted).map_or(wanted, |queue| Entry::clone(&queue))
+        self.hub.log.known(&wanted).map_or(wanted, |queue| Entry::clone(&queue))
     }
 }

@@ -14,7 +14,8 @@ use super::Channel;
 use super::confirms::CHECK_INTERVAL;
 use super::stall::Stall;
 use crate::hub::log;
-use crate::hub::publisher::{Destination, Outcome, Sending, Targets, reply_queue};
+use crate::hub::publisher::copy::{Destination, Outcome, Sending};
+use crate::hub::publisher::router::{Targets, reply_queue};
 use crate::message::barred::BarredKeys;
 use crate::message::{Message, expiration_ms};
 use crate::session::Blocked;
@@ -49,29 +50,30 @@ impl Channel {
         self.check_properties(&mut message)?;
         self.authorize_names(&message)?;
         let is_confirmed = self.confirms.last_tag.is_some() || self.transaction.is_some();
-        if is_confirmed && !self.hub.is_caught_up() {
+        if is_confirmed && !self.hub.log.is_caught_up() {
             Box::pin(self.await_topology()).await?;
         }
-        if !message.exchange.is_empty() && self.hub.awaits_bindings(&self.session.virtual_host) {
+        if !message.exchange.is_empty() && self.hub.unbound.awaits_bindings(&self.session.virtual_host) {
             Box::pin(self.await_bindings(is_confirmed)).await?;
         }
         // The import may end between the routing and its result.
-        let was_importing = self.hub.exchange_awaits_import(&self.session.virtual_host, &message.exchange);
+        let was_importing = self.hub.imports.exchange_awaits_import(&self.session.virtual_host, &message.exchange);
         let rights = &self.session.rights;
         let may_claim =
             |queue: &Declared| on_topic::<WriteTopic>(&rights.access("basic.publish"), queue.topic()).map(drop);
-        let targets = self.hub.route(&self.session.virtual_host, &mut message, &may_claim).await?;
+        let targets = self.hub.router.route(&self.session.virtual_host, &mut message, &may_claim).await?;
         let destinations = self.authorize(&message, &targets)?;
-        message.barred_keys = self.hub.has_logins().then(|| self.barred_keys(&message, &targets));
+        message.barred_keys = self.hub.cluster.has_logins().then(|| self.barred_keys(&message, &targets));
         let is_early = targets.is_empty()
             && !is_mandatory
-            && (was_importing || self.hub.exchange_awaits_import(&self.session.virtual_host, &message.exchange));
+            && (was_importing
+                || self.hub.imports.exchange_awaits_import(&self.session.virtual_host, &message.exchange));
         let is_dropped = targets.is_empty() && !is_mandatory && !message.exchange.is_empty();
-        let unbound = is_dropped.then(|| self.hub.missing_bindings(&self.session.virtual_host)).flatten();
+        let unbound = is_dropped.then(|| self.hub.unbound.missing_bindings(&self.session.virtual_host)).flatten();
         for queue in &targets {
-            self.hub.check_size(queue, &message)?;
+            self.hub.publisher.check_size(queue, &message)?;
             if queue.own_options.has_two_priorities() && Message::is_urgent(&message.properties()) {
-                Box::pin(self.hub.enable_priorities(queue)).await?;
+                Box::pin(self.hub.reconciler.enable_priorities(queue)).await?;
             }
         }
         match &mut self.transaction {
@@ -84,7 +86,7 @@ impl Channel {
                     self.return_unroutable(&message);
                 }
                 if let Some(reason) = &unbound {
-                    self.hub.log_unbound(&message.exchange, reason);
+                    self.hub.unbound.log_unbound(&message.exchange, reason);
                 }
                 if is_early || unbound.is_some() {
                     self.confirms.add_copy(Sending::Ended(Outcome::Refused));
@@ -97,7 +99,7 @@ impl Channel {
     /// Waits until this broker knows which queues were deleted or replaced while it was paused or cut off.
     pub(super) async fn await_topology(&mut self) -> Result<()> {
         let hub = Arc::clone(&self.hub);
-        let mut caught_up = pin!(hub.catch_up());
+        let mut caught_up = pin!(hub.log.catch_up());
         let mut stall = Stall::default();
         let has_confirms = self.confirms.last_tag.is_some();
         loop {
@@ -120,15 +122,15 @@ impl Channel {
         let _blocked = Blocked::new(&self.session, &self.hub.metrics.blocked_connections, UNBOUND);
         let _gives_way = self.session.rights.origin.socket.as_ref().map(|socket| Arc::clone(&socket.waiting_requests));
         let mut orphaned = None;
-        while self.hub.awaits_bindings(&self.session.virtual_host) {
-            self.hub.report_waiting(&self.session.virtual_host);
-            let mut end = self.hub.home.stopping.borrow().then_some("the broker stops");
+        while self.hub.unbound.awaits_bindings(&self.session.virtual_host) {
+            self.hub.unbound.report_waiting(&self.session.virtual_host);
+            let mut end = self.hub.cluster.home().stopping.borrow().then_some("the broker stops");
             if self.session.is_closing() {
                 // Only a publisher with confirms knows what to publish again, so other messages outlast their
                 // connection. The limit of connections no longer bounds them.
                 ensure!(!is_confirmed, ConnectionForced, "a message was not stored, because {UNBOUND}");
                 orphaned.get_or_insert_with(|| self.session.pending.charge(ORPHAN_BYTES));
-                let total_max = ORPHAN_FACTOR * u64::from(self.hub.node().config.in_flight_bytes_max);
+                let total_max = ORPHAN_FACTOR * u64::from(self.hub.cluster.node().config.in_flight_bytes_max);
                 end = end.or(self.session.pending.exceeds(0, u64::MAX, total_max).then_some("they fill the memory"));
             }
             if let Some(reason) = end {
@@ -162,9 +164,9 @@ impl Channel {
             }
             let has_room = !queue.options().overflow.rejects() || Box::pin(self.has_room(queue, message)).await?;
             if !has_room && queue.options().overflow == Overflow::RejectAsDeadLetter {
-                Box::pin(self.hub.forward_refused(queue, message)).await;
+                Box::pin(self.hub.letter_publisher.forward_refused(queue, message)).await;
             }
-            let copy = if has_room { self.hub.send(to, message) } else { Sending::Ended(Outcome::Refused) };
+            let copy = if has_room { self.hub.publisher.send(to, message) } else { Sending::Ended(Outcome::Refused) };
             self.confirms.add_copy(copy);
         }
         self.confirms.end_message(charge);
@@ -173,11 +175,11 @@ impl Channel {
 
     /// Checks the length of a queue. Messages in flight may count twice, so a refusal waits for those of this channel.
     pub(super) async fn has_room(&mut self, queue: &Arc<Declared>, message: &Message) -> Result<bool> {
-        if self.hub.has_room(queue, message).await? {
+        if self.hub.publisher.has_room(queue, message).await? {
             return Ok(true);
         }
         poll_fn(|context| self.poll_confirms(context)).await?;
-        self.hub.has_room(queue, message).await
+        self.hub.publisher.has_room(queue, message).await
     }
 
     pub(super) fn return_unroutable(&self, message: &Message) {
@@ -204,7 +206,9 @@ impl Channel {
         for key in message.keys() {
             let named = self.session.named(Kind::Queue, String::from_utf8_lossy(key).into_owned());
             // The forwarder itself bars the topics of other protocols.
-            let Some(queue) = self.hub.known(&named).filter(|it| it.creates_topic || it.exclusive) else { continue };
+            let Some(queue) = self.hub.log.known(&named).filter(|it| it.creates_topic || it.exclusive) else {
+                continue;
+            };
             if targets.iter().all(|target| target.id != queue.id) {
                 let usual = self.session.rights.deciding_topic(&queue, &queue.native, Operation::Write);
                 self.check_write(usual.as_ref().unwrap_or(&queue.native).as_str(), true)?;
@@ -219,9 +223,9 @@ impl Channel {
         let rights = &self.session.rights;
         let further = message.keys_beyond("").filter(|key| targets.iter().all(|target| target.name != *key));
         BarredKeys::of(further.filter(|key| {
-            let queue = self.hub.topology.read().named(Kind::Queue, host, key).cloned();
+            let queue = self.hub.log.topology().named(Kind::Queue, host, key).cloned();
             let usual = queue.and_then(|queue| rights.deciding_topic(&queue, &queue.native, Operation::Write));
-            let topic = usual.unwrap_or_else(|| self.hub.topic_of_key(host, key));
+            let topic = usual.unwrap_or_else(|| self.hub.storage.topic_of_key(host, key));
             !rights.access("basic.publish").in_virtual_host(host).may(Operation::Write, Resource::Topic(topic.as_str()))
         }))
     }
@@ -241,7 +245,7 @@ impl Channel {
         if !message.exchange.is_empty() {
             let native = names::native(&self.session.virtual_host, &message.exchange);
             self.check_write(&native, true)?;
-            let topology = self.hub.topology.read();
+            let topology = self.hub.log.topology();
             let internal = topology
                 .named(Kind::Exchange, &self.session.virtual_host, &message.exchange)
                 .filter(|exchange| exchange.internal);
@@ -250,10 +254,10 @@ impl Channel {
         for name in message.keys().into_iter().filter_map(|key| str::from_utf8(key).ok()) {
             let virtual_host = &self.session.virtual_host;
             // A known queue is checked after the routing.
-            let is_known = self.hub.topology.read().named(Kind::Queue, virtual_host, name).is_some();
+            let is_known = self.hub.log.topology().named(Kind::Queue, virtual_host, name).is_some();
             if !is_known && !name.is_empty() && reply_queue(name).is_none() {
-                let topic = self.hub.topic_of(names::topic(virtual_host, name));
-                self.check_write(topic.as_str(), !self.hub.is_foreign(virtual_host, name))?;
+                let topic = self.hub.cluster.topic_of(names::topic(virtual_host, name));
+                self.check_write(topic.as_str(), !self.hub.storage.is_foreign(virtual_host, name))?;
             }
         }
         Ok(())
@@ -298,7 +302,7 @@ impl Channel {
         if properties[Property::ReplyTo] == Some(REPLY_TO.as_bytes()) {
             let id =
                 self.reply_queue().ok_or_else(|| fault!(PreconditionFailed, "fast reply consumer does not exist"))?;
-            let address = self.hub.reply_address(id);
+            let address = self.hub.publisher.reply_address(id);
             message.properties = properties.with(Property::ReplyTo, Some(address.as_bytes())).encode();
         }
         Ok(())

@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::settle::Verdict;
 use crate::errors::unavailable;
 use crate::exclusive::{ExclusiveQueue, Item};
-use crate::hub::Lease;
+use crate::hub::live::Lease;
 use crate::message::{Message, death};
 use crate::metrics::Counted;
 use crate::topology::entry::{Declared, Id};

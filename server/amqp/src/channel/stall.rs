@@ -9,7 +9,7 @@ use tidelog_proto::ids::TopicName;
 use tokio::time::Instant;
 
 use crate::hub::Hub;
-use crate::hub::publisher::Sending;
+use crate::hub::publisher::copy::Sending;
 use crate::session::{Blocked, Session};
 use crate::wire::fault::fault;
 
@@ -40,7 +40,7 @@ impl Stall {
         subject: &dyn Display,
         has_confirms: bool,
     ) {
-        let node = hub.node();
+        let node = hub.cluster.node();
         let Some(topic) = node.metadata.state().borrow().topic_by_name(topic).cloned() else { return };
         let is_full = topic.partitions().any(|(partition, _)| disks::refuses_records(node, partition));
         let is_unreachable = topic.partitions().any(|(partition, _)| node.is_out_of_reach(partition));

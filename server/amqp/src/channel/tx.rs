@@ -11,7 +11,7 @@ use tidelog_client::Job;
 use super::Channel;
 use super::settle::Verdict;
 use super::source::{Lock, Unacked};
-use crate::hub::publisher::Targets;
+use crate::hub::publisher::router::Targets;
 use crate::hub::publisher::transactions::NO_EFFECT;
 use crate::message::Message;
 use crate::session::Session;
@@ -58,7 +58,7 @@ impl Transaction {
 impl Channel {
     pub(super) async fn commit(&mut self) -> Result<()> {
         self.barrier().await?;
-        if self.transaction.as_ref().is_some_and(|it| !it.messages.is_empty()) && !self.hub.is_caught_up() {
+        if self.transaction.as_ref().is_some_and(|it| !it.messages.is_empty()) && !self.hub.log.is_caught_up() {
             Box::pin(self.await_topology()).await?;
         }
         let Transaction { messages: mut routed, settlements, charge: _charge, .. } = self.take_transaction()?;
@@ -92,15 +92,15 @@ impl Channel {
             let copies: Vec<_> =
                 messages.iter().flat_map(|(message, all)| all.iter().map(move |to| (message, &to.queue))).collect();
             for (message, queue) in copies {
-                if !awaited.contains(&queue.id) && !self.hub.has_room(queue, message).await? {
+                if !awaited.contains(&queue.id) && !self.hub.publisher.has_room(queue, message).await? {
                     // No consumer can take a message before the commit, so a queue whose consumers keep up takes all.
-                    let (ready, consumers) = self.hub.counts(queue).await?;
+                    let (ready, consumers) = self.hub.storage.counts(queue).await?;
                     ensure!(ready == 0 && consumers > 0, PreconditionFailed, "{NO_EFFECT}: {queue} is full");
                     awaited.insert(queue.id);
                 }
                 reserved.extend(queue.storage.get().map(|storage| storage.reserve(&message.body)));
             }
-            Box::pin(self.hub.commit(&messages, jobs.into_values().collect())).await?;
+            Box::pin(self.hub.transactions.commit(&messages, jobs.into_values().collect())).await?;
             messages.iter_mut().for_each(|(_, targets)| targets.retain(|to| to.queue.exclusive));
         }
         self.confirms.has_refused = false;
@@ -108,7 +108,7 @@ impl Channel {
             self.send_copies(&message, &targets, self.session.pending.charge(0)).await?;
         }
         self.barrier().await?;
-        self.hub.count(Removal::AmqpQueueDeleted, missed);
+        self.hub.cluster.count(Removal::AmqpQueueDeleted, missed);
         ensure!(!self.confirms.has_refused, PreconditionFailed, "partial tx completion: a queue has refused a message");
         returned.iter().for_each(|(message, _)| self.return_unroutable(message));
         for (tag, verdict) in later {
@@ -129,10 +129,12 @@ impl Channel {
     fn forget_ended_routes(&self, messages: &mut [Routed]) -> u64 {
         let mut missed = 0;
         // An exclusive queue ends with its entry. One for direct replies has none.
-        let is_removed = |queue: &Declared| !queue.is_for_replies() && self.hub.topology.read().get(queue.id).is_none();
+        let is_removed = |queue: &Declared| !queue.is_for_replies() && self.hub.log.topology().get(queue.id).is_none();
         for routed in messages.iter_mut().filter(|it| !it.targets.is_empty()) {
-            let ended: Targets =
-                routed.targets.extract_if(.., |queue| self.hub.is_deleted(queue) || is_removed(queue)).collect();
+            let ended: Targets = routed
+                .targets
+                .extract_if(.., |queue| self.hub.storage.is_deleted(queue) || is_removed(queue))
+                .collect();
             if !routed.targets.is_empty() {
                 missed += ended.len() as u64;
             } else if routed.is_mandatory {

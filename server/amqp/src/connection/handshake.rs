@@ -50,9 +50,9 @@ pub(super) async fn open(
     input: &mut Input,
     output: &mut Output,
 ) -> Result<(Arc<Session>, u16), End> {
-    let (node, patience) = (hub.node(), hub.node().config.handshake_timeout);
+    let (node, patience) = (hub.cluster.node(), hub.cluster.node().config.handshake_timeout);
     if !input.has_known_version().await? {
-        hub.log_closing(origin, &fault!(NotImplemented, "the client speaks another version than AMQP 0-9-1"));
+        hub.errors.log_closing(origin, &fault!(NotImplemented, "the client speaks another version than AMQP 0-9-1"));
         return write(output, &PROTOCOL_HEADER).await.and(Err(End::Lost));
     }
     send(output, &start(origin)).await?;
@@ -93,10 +93,13 @@ pub(super) async fn open(
         }
     };
     input.frame_max = frame_max;
-    hub.check_not_standby().map_err(|fault| Fault { method: OPEN, ..fault })?;
-    hub.prepare().await?;
-    hub.open_virtual_host(&rights, &virtual_host).await.map_err(|fault| Fault { method: OPEN, ..fault })?;
-    hub.keep_places_for_import(origin, &virtual_host).map_err(|fault| Fault { method: OPEN, ..fault })?;
+    hub.cluster.check_not_standby().map_err(|fault| Fault { method: OPEN, ..fault })?;
+    hub.log.prepare().await?;
+    hub.virtual_hosts
+        .open_virtual_host(&rights, &virtual_host)
+        .await
+        .map_err(|fault| Fault { method: OPEN, ..fault })?;
+    hub.unbound.keep_places_for_import(origin, &virtual_host).map_err(|fault| Fault { method: OPEN, ..fault })?;
     send(output, &Method::OpenOk).await?;
     let session = Session::new(rights, virtual_host, client, input.frame_max, &hub.metrics.pending_bytes);
     Ok((Arc::new(session), channel_max))

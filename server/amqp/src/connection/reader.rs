@@ -149,7 +149,7 @@ impl Reader {
         let ((commands, inputs), running) = (mpsc::unbounded_channel(), self.tasks.0.clone());
         let channel = Channel::new(number, Arc::clone(&self.hub), Arc::clone(&self.session));
         let session = Arc::clone(&self.session);
-        self.hub.home.spawn_for_client(async move {
+        self.hub.cluster.home().spawn_for_client(async move {
             if AssertUnwindSafe(channel.run(inputs)).catch_unwind().await.is_err() {
                 session.fail(fault!(Unavailable, "channel {number} has failed; the broker's log has the cause"));
             }
@@ -190,7 +190,7 @@ impl Reader {
             (_, Some(_)) => return Err(fault!(UnexpectedFrame, "expected a content body, not a header")),
         }
         publish.charge.iter_mut().for_each(|charge| charge.add(bytes));
-        let total_max = HELD_FACTOR * u64::from(self.hub.node().config.in_flight_bytes_max);
+        let total_max = HELD_FACTOR * u64::from(self.hub.cluster.node().config.in_flight_bytes_max);
         let has_room = !self.session.held.exceeds(SPARED_BYTES, HELD_BYTES_MAX, total_max);
         ensure!(has_room, ResourceError, "incomplete messages and open transactions take too much memory");
         if let Some(Publish { mut message, is_mandatory, body, charge: Some(_), .. }) =

@@ -7,30 +7,31 @@
 
 pub(super) mod agenda;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::{RwLock, RwLockReadGuard};
 use prost::Message as _;
 use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{AppendError, ConsumedRecord, Offset, RecordRef};
-use tidelog_link::{OwnClient, OwnProducer};
-use tidelog_proto::api::v1::{self, broker_client, list_offsets_query, list_offsets_result};
-use tidelog_proto::api::{TopicSelector, peer};
+use tidelog_link::OwnProducer;
+use tidelog_proto::api::peer;
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::security::AMQP_TOPIC;
 use tidelog_raft::metadata::ClusterVersion;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::storage::CALL_TIMEOUT;
-use super::{Hub, Live};
+use self::agenda::Agenda;
+use super::cluster::{CALL_TIMEOUT, Cluster, PRODUCER};
+use super::live::LiveEntries;
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::session::rights::on_topic;
 use crate::topology::Topology;
-use crate::topology::entry::{Change, Entry, Kind, id_of_key, key_of, new_id};
+use crate::topology::entry::{Change, Declared, Entry, Kind, Route, id_of_key, key_of, new_id};
 use crate::wire::fault::{Result, ensure, fault};
 
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,7 +50,11 @@ pub(super) const CONFIGS: [(&str, &str); 5] = [
     ("segment_bytes", "16777216"),
 ];
 
-pub(super) struct Log {
+/// Owns the topology of this broker. Only records of `__amqp` change it, so all brokers reach the same state.
+pub(crate) struct TopologyLog {
+    cluster: Arc<Cluster>,
+    live: Arc<LiveEntries>,
+    topology: RwLock<Topology>,
     /// A producer of its own, so that declarations do not wait behind messages.
     producer: OwnProducer,
     /// Another for conditional changes, whose refusals must not affect the others.
@@ -61,33 +66,84 @@ pub(super) struct Log {
     /// The metadata version that this broker has waited for in vain. After `cluster recover`, it may never come.
     missing_version: AtomicU64,
     /// Set once the broker has caught up for the first time.
-    ready: std::sync::OnceLock<()>,
+    ready: OnceLock<()>,
+    /// Wakes the deletion of queues when one has ended.
+    ended: Notify,
 }
 
-impl Log {
-    pub(super) async fn new(client: &OwnClient) -> Result<Self> {
-        // A change must not take effect long after its method has failed.
-        let new = async || client.producer(super::PRODUCER).await.map_err(unavailable);
-        let (producer, conditional, applied) = (new().await?, new().await?, watch::Sender::new(0));
+impl TopologyLog {
+    pub(super) async fn new(cluster: &Arc<Cluster>, live: &Arc<LiveEntries>) -> Result<Self> {
+        // With these settings, a change does not take effect long after its method has failed.
+        let new_producer = async || cluster.client().producer(PRODUCER).await.map_err(unavailable);
         Ok(Self {
-            producer,
-            conditional,
-            applied,
+            cluster: Arc::clone(cluster),
+            live: Arc::clone(live),
+            topology: RwLock::default(),
+            producer: new_producer().await?,
+            conditional: new_producer().await?,
+            applied: watch::Sender::new(0),
             caught_up: Mutex::default(),
             missing_version: AtomicU64::new(0),
-            ready: Default::default(),
+            ready: OnceLock::new(),
+            ended: Notify::new(),
         })
     }
-}
 
-impl Hub {
+    /// Returns the topology as far as this broker has read it. No record is applied until the result is dropped, so a
+    /// caller must not ask for it again meanwhile.
+    pub(crate) fn topology(&self) -> RwLockReadGuard<'_, Topology> {
+        self.topology.read()
+    }
+
+    /// Returns the exchange or the queue with the name of `wanted`, as far as this broker has read.
+    pub(crate) fn known(&self, wanted: &Entry) -> Option<Arc<Declared>> {
+        self.topology.read().named(wanted.kind(), &wanted.virtual_host, &wanted.name).cloned()
+    }
+
+    pub(super) fn holder(&self, kind: Kind, native: &str) -> Option<Arc<Declared>> {
+        self.topology.read().holder(kind, native).cloned()
+    }
+
+    pub(crate) fn entries_in(&self, virtual_host: &str, kind: Kind) -> Vec<Arc<Declared>> {
+        self.topology.read().all(kind).filter(|entry| entry.is_in(virtual_host)).cloned().collect()
+    }
+
+    /// Lists the entries of a kind that belong to no connection.
+    pub(super) fn lasting(&self, kind: Kind) -> Vec<Arc<Declared>> {
+        self.topology.read().all(kind).filter(|entry| !entry.exclusive).cloned().collect()
+    }
+
+    /// Returns the mark `Route` of a queue, or else one with the route of its declaration.
+    pub(super) fn route_mark(&self, queue: &Declared) -> Entry {
+        match self.topology.read().mark(queue.id, Kind::Route) {
+            Some(mark) => Entry::clone(mark),
+            None => Entry { route: Route::of(&queue.own_options).map(Box::new), ..Kind::Route.entry() },
+        }
+    }
+
+    /// Returns the entries that a background task must look at now.
+    pub(super) fn next_round(&self, agenda: &mut Agenda) -> Vec<Arc<Declared>> {
+        let metadata = self.cluster.metadata();
+        agenda.round(&self.topology.read(), metadata)
+    }
+
+    /// Waits until a queue gets the mark `Deleting`. Wakes only one caller.
+    pub(super) async fn queue_ended(&self) {
+        self.ended.notified().await;
+    }
+
+    /// Checks whether this broker leads `__amqp`.
+    pub(super) fn leads_topology(&self) -> bool {
+        self.log_topic().and_then(|topic_id| self.cluster.leader(topic_id, 0)) == Ok(self.cluster.me())
+    }
+
     /// Creates the topic if it is missing, and waits until this broker has read it once.
     pub(crate) async fn prepare(&self) -> Result<()> {
-        let is_upgraded = self.metadata().cluster_version() >= Some(ClusterVersion::THIRD);
+        let is_upgraded = self.cluster.metadata().cluster_version() >= Some(ClusterVersion::THIRD);
         ensure!(is_upgraded, NotImplemented, "AMQP needs cluster version 3; run: tidelog cluster upgrade");
         let retries = Retries::new();
         while let Err(missing) = self.log_topic() {
-            let created = timeout(PATIENCE, create_internal(self.node(), name(), &CONFIGS)).await?;
+            let created = timeout(PATIENCE, create_internal(self.cluster.node(), name(), &CONFIGS)).await?;
             retries.after(created.err().map_or(missing, Into::into)).await?;
         }
         if self.has_read_topology() { Ok(()) } else { self.catch_up().await }
@@ -96,7 +152,7 @@ impl Hub {
     /// Waits until this broker knows every change that was answered before the call, and the metadata of its writer.
     pub(crate) async fn catch_up(&self) -> Result<()> {
         let (called, retries) = (Instant::now(), Retries::new());
-        let mut caught_up = timeout(PATIENCE, self.log.caught_up.lock()).await?;
+        let mut caught_up = timeout(PATIENCE, self.caught_up.lock()).await?;
         while caught_up.is_none_or(|at| at + ANNOUNCE_TIMEOUT / 2 < called) {
             let began = Instant::now();
             match self.read_to_end().await {
@@ -105,43 +161,28 @@ impl Hub {
             }
         }
         drop(caught_up);
-        self.log.ready.get_or_init(|| ());
-        let (version, mut state) = (self.topology.read().metadata_version, self.node().metadata.state());
-        if version != self.log.missing_version.load(Ordering::Relaxed)
+        self.ready.get_or_init(|| ());
+        let (version, mut state) = (self.topology.read().metadata_version, self.cluster.node().metadata.state());
+        if version != self.missing_version.load(Ordering::Relaxed)
             && timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await.is_err()
         {
-            self.log.missing_version.store(version, Ordering::Relaxed);
+            self.missing_version.store(version, Ordering::Relaxed);
         }
         Ok(())
     }
 
     /// Checks whether this broker has caught up since its start.
     pub(super) fn has_read_topology(&self) -> bool {
-        self.log.ready.get().is_some()
+        self.ready.get().is_some()
     }
 
     pub(crate) fn is_caught_up(&self) -> bool {
-        self.log.caught_up.try_lock().is_ok_and(|at| at.is_some_and(|at| at.elapsed() < ANNOUNCE_TIMEOUT / 2))
+        self.caught_up.try_lock().is_ok_and(|at| at.is_some_and(|at| at.elapsed() < ANNOUNCE_TIMEOUT / 2))
     }
 
-    /// Stores a change only if `holds` is true of the topology right before it. Returns whether it has. Gives up if
-    /// other changes keep coming between, so that a later sweep decides.
-    pub(super) async fn write_if(&self, holds: &(dyn Fn(&Topology) -> bool + Sync), change: Change) -> Result<bool> {
-        let (key, value) = self.encode(change);
-        let permit = on_topic(&self.own_access, &name())?;
-        for _ in 0..CONFLICTS_MAX {
-            let expected = Offset::new(*self.log.applied.borrow());
-            if !holds(&self.topology.read()) {
-                break;
-            }
-            let record = record(&key, value.as_deref(), self.now_ms());
-            match self.log.conditional.append_at(&permit, expected, &[record]).await {
-                Ok(end) => return self.announce(end.get()).await.map(|()| true),
-                Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
-                Err(error) => return Err(unavailable(error)),
-            }
-        }
-        Ok(false)
+    pub(crate) async fn read_to(&self, end: u64) -> Result<()> {
+        let mut applied = self.applied.subscribe();
+        Ok(timeout(PATIENCE, applied.wait_for(|applied| *applied >= end)).await.map(drop)?)
     }
 
     /// Stores changes in their order, and waits until the brokers have applied them.
@@ -149,13 +190,13 @@ impl Hub {
         if changes.is_empty() {
             return Ok(());
         }
-        self.client.learn_topic(&name(), self.log_topic()?, 0).await?;
-        let permit = on_topic(&self.own_access, &name())?;
+        self.cluster.client().learn_topic(&name(), self.log_topic()?, 0).await?;
+        let permit = on_topic(self.cluster.own_access(), &name())?;
         let mut deliveries = Vec::new();
         for change in changes {
             let (key, value) = self.encode(change);
-            let record = record(&key, value.as_deref(), self.now_ms());
-            let sent = self.log.producer.send(&permit, &record);
+            let record = record(&key, value.as_deref(), self.cluster.now_ms());
+            let sent = self.producer.send(&permit, &record);
             deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
         }
         let mut last = None;
@@ -163,6 +204,26 @@ impl Hub {
             last = delivery.await.map_err(unavailable)?.offset;
         }
         self.announce(if let Some(last) = last { last.get() + 1 } else { self.log_end().await? }).await
+    }
+
+    /// Stores a change only if `holds` is true of the topology right before it. Returns whether it has. Gives up if
+    /// other changes keep coming between, so that a later sweep decides.
+    pub(super) async fn write_if(&self, holds: &(dyn Fn(&Topology) -> bool + Sync), change: Change) -> Result<bool> {
+        let (key, value) = self.encode(change);
+        let permit = on_topic(self.cluster.own_access(), &name())?;
+        for _ in 0..CONFLICTS_MAX {
+            let expected = Offset::new(*self.applied.borrow());
+            if !holds(&self.topology.read()) {
+                break;
+            }
+            let record = record(&key, value.as_deref(), self.cluster.now_ms());
+            match self.conditional.append_at(&permit, expected, &[record]).await {
+                Ok(end) => return self.announce(end.get()).await.map(|()| true),
+                Err(AppendError::Mismatch { end, .. }) => self.read_to(end.get()).await?,
+                Err(error) => return Err(unavailable(error)),
+            }
+        }
+        Ok(false)
     }
 
     /// Stores policies in one batch, which each broker applies in one step.
@@ -174,13 +235,14 @@ impl Hub {
             entry.is_continued = true;
         }
         let encoded: Vec<_> = changes.into_iter().map(|change| self.encode(change)).collect();
-        let records: Vec<_> = encoded.iter().map(|(key, value)| record(key, value.as_deref(), self.now_ms())).collect();
-        let permit = on_topic(&self.own_access, &name())?;
-        let mut expected = Offset::new(*self.log.applied.borrow());
+        let records: Vec<_> =
+            encoded.iter().map(|(key, value)| record(key, value.as_deref(), self.cluster.now_ms())).collect();
+        let permit = on_topic(self.cluster.own_access(), &name())?;
+        let mut expected = Offset::new(*self.applied.borrow());
         let began = Instant::now();
         loop {
             // The producer never splits a conditional append.
-            match self.log.conditional.append_at(&permit, expected, &records).await {
+            match self.conditional.append_at(&permit, expected, &records).await {
                 Ok(end) => return self.announce(end.get()).await,
                 Err(AppendError::Mismatch { end, .. }) if began.elapsed() < PATIENCE => expected = end,
                 Err(error) => return Err(unavailable(error)),
@@ -188,37 +250,9 @@ impl Hub {
         }
     }
 
-    fn encode(&self, (id, entry): Change) -> (String, Option<Vec<u8>>) {
-        let (broker_id, metadata_version) = (self.me().get(), self.metadata.borrow().metadata_version().get());
-        (
-            key_of(id),
-            entry.map(|it| Entry { broker_id, time_ms: self.now_ms(), metadata_version, ..it }.encode_to_vec()),
-        )
-    }
-
-    async fn announce(&self, topology_end: u64) -> Result<()> {
-        let (state, broker_id) = (self.metadata(), self.me().get());
-        let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
-        let others = state.brokers().map(|(id, _)| id).filter(|id| *id != self.me() && self.node().is_up(*id));
-        let calls: Vec<_> = others.map(|id| self.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
-        // A broker that does not answer catches up before its next message.
-        join_all(calls).await;
-        self.read_to(topology_end).await
-    }
-
-    pub(super) async fn read_to(&self, end: u64) -> Result<()> {
-        let mut applied = self.log.applied.subscribe();
-        Ok(timeout(PATIENCE, applied.wait_for(|applied| *applied >= end)).await.map(drop)?)
-    }
-
-    pub(super) fn log_topic(&self) -> Result<TopicId> {
-        let id = self.metadata().topic_by_name(&name()).map(|topic| topic.id);
-        id.ok_or_else(|| fault!(Unavailable, "the topic {AMQP_TOPIC} does not exist yet"))
-    }
-
     /// Applies the records of the topic.
     pub(super) async fn follow(self: Arc<Self>) {
-        created(self.node()).await;
+        created(self.cluster.node()).await;
         loop {
             let Err(fault) = self.read_on().await;
             tracing::warn!(error = fault.text, "failed to read the AMQP topology, will retry");
@@ -226,10 +260,35 @@ impl Hub {
         }
     }
 
+    fn encode(&self, (id, entry): Change) -> (String, Option<Vec<u8>>) {
+        let (broker_id, metadata_version) =
+            (self.cluster.me().get(), self.cluster.borrow_metadata().metadata_version().get());
+        (
+            key_of(id),
+            entry.map(|it| Entry { broker_id, time_ms: self.cluster.now_ms(), metadata_version, ..it }.encode_to_vec()),
+        )
+    }
+
+    async fn announce(&self, topology_end: u64) -> Result<()> {
+        let (state, broker_id) = (self.cluster.metadata(), self.cluster.me().get());
+        let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
+        let others =
+            state.brokers().map(|(id, _)| id).filter(|id| *id != self.cluster.me() && self.cluster.node().is_up(*id));
+        let calls: Vec<_> = others.map(|id| self.cluster.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
+        // A broker that does not answer catches up before its next message.
+        join_all(calls).await;
+        self.read_to(topology_end).await
+    }
+
+    fn log_topic(&self) -> Result<TopicId> {
+        let id = self.cluster.metadata().topic_by_name(&name()).map(|topic| topic.id);
+        id.ok_or_else(|| fault!(Unavailable, "the topic {AMQP_TOPIC} does not exist yet"))
+    }
+
     async fn read_on(&self) -> Result<std::convert::Infallible> {
-        let permit = on_topic(&self.own_access, &name())?;
-        let from = *self.log.applied.borrow();
-        let mut reader = self.client.follow(&permit, from).await.map_err(unavailable)?;
+        let permit = on_topic(self.cluster.own_access(), &name())?;
+        let from = *self.applied.borrow();
+        let mut reader = self.cluster.client().follow(&permit, from).await.map_err(unavailable)?;
         let mut batch = Vec::new();
         loop {
             let next = if let Ok(record) = timeout(PAUSE, reader.next()).await {
@@ -253,7 +312,7 @@ impl Hub {
                 position
             };
             if let Some(next) = next.filter(|_| batch.is_empty()) {
-                self.log.applied.send_replace(next.get());
+                self.applied.send_replace(next.get());
             }
         }
     }
@@ -267,7 +326,7 @@ impl Hub {
             touched.extend(topology.apply(record.offset.get(), record.key.as_deref(), record.value.as_deref()));
             let entry = record.key.as_deref().and_then(id_of_key).and_then(|id| topology.get(id));
             if let Some(mark) = entry.filter(|it| it.kind() == Kind::Closing && !it.virtual_host.is_empty()) {
-                self.close_in_host(mark);
+                self.live.close_in_host(mark);
             }
         }
         topology.follow_policies();
@@ -275,24 +334,11 @@ impl Hub {
             self.ended.notify_one();
         }
         if topology.policies_version != policies_version {
-            let live: Vec<Live> = self.live.lock().values().cloned().collect();
-            for entry in live {
-                match entry {
-                    Live::Queue(queue) if topology.configure(&queue.declared) => queue.follow_options(),
-                    Live::Queue(_) => {}
-                    Live::Consumer(signal) => signal.raise(),
-                }
-            }
+            self.live.follow_policies(&topology);
         }
         drop(topology);
         for id in touched {
-            match self.live.lock().get(&id) {
-                Some(Live::Consumer(signal)) => signal.raise(),
-                Some(Live::Queue(it)) => {
-                    it.session.fail(fault!(ConnectionForced, "the broker was offline, and has lost {}", it.declared));
-                }
-                None => {}
-            }
+            self.live.notify(id);
         }
     }
 
@@ -301,23 +347,7 @@ impl Hub {
     }
 
     async fn log_end(&self) -> Result<u64> {
-        self.end_of(self.log_topic()?, 0).await
-    }
-
-    pub(super) async fn end_of(&self, topic_id: TopicId, partition: u32) -> Result<u64> {
-        let query = v1::ListOffsetsQuery {
-            partition,
-            topic: Some((&TopicSelector::Id(topic_id)).into()),
-            place: Some(list_offsets_query::Place::Named(v1::NamedOffset::Latest.into())),
-            ..Default::default()
-        };
-        let request = v1::ListOffsetsRequest { queries: vec![query], ..Default::default() };
-        let mut response = self.ask(topic_id, partition, broker_client::LIST_OFFSETS, request).await?;
-        match response.results.pop().and_then(|it| it.result) {
-            Some(list_offsets_result::Result::Listed(listed)) => Ok(listed.offset.unwrap_or(0)),
-            Some(list_offsets_result::Result::Error(error)) => Err(unavailable(error.message)),
-            None => Err(unavailable("the leader has returned no offset")),
-        }
+        self.cluster.end_of(self.log_topic()?, 0).await
     }
 }
 

@@ -10,23 +10,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_broker::amqp_topology::may_have_bindings;
+use tidelog_broker::connections::Attempts;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::finding::{AlertRule, Finding};
-use tidelog_broker::mirrors::DeletionCheck;
-use tidelog_broker::queues::calls::definition::put_queue;
-use tidelog_broker::replicas::Node;
-use tidelog_proto::api::v1;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::Name;
-use tidelog_raft::metadata::{MetadataState, MirrorError, MirroredTopic, Queue};
-use tokio::time::{Instant, timeout};
+use tidelog_raft::metadata::{MetadataState, MirroredTopic};
+use tokio::time::Instant;
 
-use super::storage::{CALL_TIMEOUT, changes};
-use super::{Hub, log};
+use super::cluster::Cluster;
+use super::log::TopologyLog;
 use crate::topology::Topology;
-use crate::topology::entry::{Declared, Entry, Kind};
+use crate::topology::entry::{Entry, Kind};
 use crate::topology::names::{self, GENERATED};
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -44,9 +42,18 @@ const UNBOUND_LIFETIME: Duration = Duration::from_millis(100);
 /// How many queues a message names.
 const LISTED_MAX: usize = 10;
 
+/// Knows which virtual hosts wait for the bindings of mirrored queues.
+pub(crate) struct UnboundQueues {
+    cluster: Arc<Cluster>,
+    log: Arc<TopologyLog>,
+    hosts: Mutex<Hosts>,
+    /// Publishes that are refused because the queues of a mirror lack their bindings.
+    refusals: Attempts,
+}
+
 /// What a broker knows about the virtual hosts that may have unbound queues.
 #[derive(Default)]
-pub(super) struct Hosts {
+struct Hosts {
     /// Those that have no promoted one at a version of the metadata. This spares each publish a look at all queues.
     bound: BTreeSet<String>,
     metadata_version: u64,
@@ -56,18 +63,27 @@ pub(super) struct Hosts {
     waiting: BTreeMap<String, Instant>,
 }
 
-impl Hub {
+impl UnboundQueues {
+    pub(super) fn new(cluster: &Arc<Cluster>, log: &Arc<TopologyLog>) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            log: Arc::clone(log),
+            hosts: Mutex::default(),
+            refusals: Attempts::default(),
+        }
+    }
+
     /// Checks whether a virtual host may have a promoted queue that lacks its bindings.
     pub(crate) fn awaits_bindings(&self, virtual_host: &str) -> bool {
         let metadata_version = {
-            let state = self.metadata.borrow();
+            let state = self.cluster.borrow_metadata();
             if state.mirrors().all().next().is_none() {
                 return false;
             }
             state.metadata_version().get()
         };
         {
-            let mut hosts = self.mirrored_hosts.lock();
+            let mut hosts = self.hosts.lock();
             if hosts.metadata_version < metadata_version {
                 hosts.metadata_version = metadata_version;
                 hosts.bound.clear();
@@ -80,7 +96,7 @@ impl Hub {
             }
         }
         let is_bound = self.promoted_unbound(virtual_host).is_empty();
-        let mut hosts = self.mirrored_hosts.lock();
+        let mut hosts = self.hosts.lock();
         hosts.unbound.remove(virtual_host);
         if !is_bound {
             hosts.unbound.insert(virtual_host.to_owned(), Instant::now());
@@ -90,16 +106,11 @@ impl Hub {
         !is_bound
     }
 
-    /// Refuses clients while this cluster is a standby, because its promotion replaces what they would declare.
-    pub(crate) fn check_not_standby(&self) -> Result<()> {
-        let standby = self.metadata.borrow().mirrors().standby().map(|(name, _)| MirrorError::Standby(name.clone()));
-        standby.map_or(Ok(()), |reason| Err(fault!(ConnectionForced, "{reason}")))
-    }
-
     /// Refuses a client one of the port's last places while its virtual host waits for bindings. At the limit,
     /// waiting publishers give way, so without this they would keep displacing each other.
     pub(crate) fn keep_places_for_import(&self, origin: &Origin, virtual_host: &str) -> Result<()> {
-        let has_last_place = || origin.socket.as_ref().is_some_and(|socket| self.node().plane.has_last_place(socket));
+        let has_last_place =
+            || origin.socket.as_ref().is_some_and(|socket| self.cluster.node().plane.has_last_place(socket));
         ensure!(
             !(self.awaits_bindings(virtual_host) && has_last_place()),
             ConnectionForced,
@@ -110,13 +121,13 @@ impl Hub {
 
     /// Notes that a publisher waits for bindings.
     pub(crate) fn report_waiting(&self, virtual_host: &str) {
-        self.mirrored_hosts.lock().waiting.insert(virtual_host.to_owned(), Instant::now());
+        self.hosts.lock().waiting.insert(virtual_host.to_owned(), Instant::now());
     }
 
     /// Returns a finding for each virtual host in which publishers of this broker wait for bindings.
     pub(super) fn waiting_publishers(&self) -> Vec<Finding> {
         let hosts: Vec<_> = {
-            let waiting = &mut self.mirrored_hosts.lock().waiting;
+            let waiting = &mut self.hosts.lock().waiting;
             waiting.retain(|_, reported| reported.elapsed() < REPORT_LIFETIME);
             waiting.keys().cloned().collect()
         };
@@ -135,7 +146,7 @@ impl Hub {
         {
             return Some(format!("queue {queue} of mirror {mirror} may lack its bindings; {IMPORT}, {CONFIRM}"));
         }
-        let mirrors = Arc::clone(self.metadata.borrow().mirrors());
+        let mirrors = Arc::clone(self.cluster.borrow_metadata().mirrors());
         let mut resting = mirrors.resting_queues().filter(|queue| queue.configs.share_group().is_none());
         let prefix = names::prefix(virtual_host);
         let queue = resting.find(|queue| queue.name.as_str().starts_with(&prefix))?;
@@ -144,7 +155,7 @@ impl Hub {
 
     /// Returns why mirrors still hold a virtual host after an import. With `skips_unbound`, none does any longer.
     pub(super) async fn mark_bound(&self, virtual_host: &str, skips_unbound: bool) -> Result<Vec<String>> {
-        let queue_number = self.metadata().last_queue().get();
+        let queue_number = self.cluster.metadata().last_queue().get();
         let mut marks = Vec::new();
         let mut reasons = Vec::new();
         for (mirror, mut queues) in self.promoted_unbound(virtual_host) {
@@ -158,66 +169,24 @@ impl Hub {
                 reasons.push(format!("no import with --restored has had these queues of mirror {mirror}: {queues}"));
             }
         }
-        self.write(marks).await?;
+        self.log.write(marks).await?;
         Ok(reasons)
-    }
-
-    /// Sets `amqp_bound` on a queue with bindings, unless a mirror can tell from its other configs that it is AMQP's.
-    pub(super) async fn show_bindings_to_mirrors(&self, queue: &Declared, native: &Queue) {
-        if may_have_bindings(native) || self.topology.read().of(queue.id, Kind::Binding).next().is_none() {
-            return;
-        }
-        // On a promoted topic, a new queue would pass for a copied one.
-        if !self.is_upgraded() || self.metadata().mirrors().topic(native.topic_id).is_some() {
-            return;
-        }
-        let configs = changes(&[("amqp_bound", "true")]);
-        let request = v1::PutQueueRequest { name: native.name.to_string(), configs, ..Default::default() };
-        let result = timeout(CALL_TIMEOUT, Box::pin(put_queue(self.node(), &self.own_access, request))).await;
-        if !matches!(result, Ok(Ok(_))) {
-            tracing::debug!(queue = %native.name, "failed to set amqp_bound, will retry");
-        }
     }
 
     /// Logs why a message is nacked, at most once a minute.
     pub(crate) fn log_unbound(&self, exchange: &str, reason: &str) {
-        if let Some(messages) = self.unbound.count() {
+        if let Some(messages) = self.refusals.count() {
             tracing::warn!(exchange, messages, reason, "AMQP message without a route refused");
         }
     }
 
     fn promoted_unbound(&self, virtual_host: &str) -> BTreeMap<Name, Vec<GroupId>> {
-        promoted_unbound(&self.metadata(), &self.topology.read(), virtual_host)
+        promoted_unbound(&self.cluster.metadata(), &self.log.topology(), virtual_host)
     }
-}
-
-/// Lets the deletion of a mirror ask this listener first, even before it has had a client.
-pub(crate) fn guard_mirrors(node: &Arc<Node>) {
-    let weak = Arc::downgrade(node);
-    node.plane.extensions.get_or_init(|| {
-        DeletionCheck(Box::new(move |mirror| {
-            let node = weak.upgrade();
-            Box::pin(async move {
-                let Some(node) = node else { return Ok(()) };
-                check_deletion(&node, &mirror).await.map_err(|fault| fault.reason().to_owned())
-            })
-        }))
-    });
-}
-
-async fn check_deletion(node: &Node, mirror: &Name) -> Result<()> {
-    if let Some(hub) = Hub::of(node) {
-        hub.catch_up().await?;
-        return check_bound(&hub.metadata(), &hub.topology.read(), mirror);
-    }
-    let state = node.metadata.state().borrow().clone();
-    ensure!(state.topic_by_name(&log::name()).is_none(), Unavailable, "the AMQP listener is starting; try again");
-    // With AMQP off, nothing could confirm the bindings.
-    if node.config.amqp { check_bound(&state, &Topology::default(), mirror) } else { Ok(()) }
 }
 
 /// Fails if a mirror has unbound queues. Without it, the messages that wait for them on any broker would miss them.
-fn check_bound(state: &MetadataState, topology: &Topology, mirror: &Name) -> Result<()> {
+pub(super) fn check_bound(state: &MetadataState, topology: &Topology, mirror: &Name) -> Result<()> {
     for host in topology.hosts().chain([""]).collect::<BTreeSet<_>>() {
         if let Some(queues) = promoted_unbound(state, topology, host).get(mirror) {
             let queues = listed(queues);

@@ -1,246 +1,164 @@
-//! Routes a message, and sends one copy to each of its queues.
+//! Sends one copy of a message to each of its queues.
+//!
+//! - `router`: finds the queues; `copy`: a copy on its way
+//! - `relay`: reaches exclusive queues of other brokers
+//! - `transactions`: stores several copies atomically
+//!
+//! For `x-overflow=reject-publish`, the publisher's broker compares the queue's length with its limit, because the native
+//! `on_overflow=refuse` would make the publisher wait instead.
 
-pub(crate) mod relay;
+pub(crate) mod copy;
+pub(super) mod relay;
+pub(crate) mod router;
 pub(crate) mod transactions;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
-use futures_util::FutureExt;
-use tidelog_broker::access::permission::WriteTopic;
-use tidelog_broker::access::permit::Permit;
-use tidelog_broker::removal::Removal;
-use tidelog_client::Delivery;
-use tidelog_raft::ClusterClock;
-use tokio::sync::oneshot;
+use tidelog_broker::connections::Attempts;
+use tidelog_link::{OwnProducer, ProducerSettings, WhenFull};
+use tidelog_raft::metadata::TOPIC_BATCH_BYTES_MAX;
+use tokio::time::Instant;
 
-use super::Hub;
-use super::permitted::MayClaim;
-use crate::message::Message;
-use crate::message::record::{Headers, Terms};
-use crate::metrics::Counted;
-use crate::topology::entry::{Declared, Entry, Id, Kind, id_of_key, key_of};
+use self::copy::{Destination, Outcome, Sending, missed, record_headers};
+use self::relay::Relay;
+use super::cluster::{Cluster, PRODUCER};
+use super::live::LiveEntries;
+use super::storage::QueueStorage;
+use crate::errors::unavailable;
+use crate::message::{Message, ORDINARY_BODY_BYTES_MAX};
+use crate::topology::entry::{Declared, Id, Length, key_of};
 use crate::topology::names::REPLY_TO;
-use crate::wire::fault::{Result, fault};
+use crate::wire::fault::{Code, Result, ensure};
 
-/// The queues of a message.
-pub(crate) type Targets = Vec<Arc<Declared>>;
+/// How long a broker counts its own publishes only. Other brokers can overfill the queue meanwhile.
+const COUNT_AGE_MAX: Duration = Duration::from_millis(100);
 
-/// A queue that a message may go to.
-pub(crate) struct Destination {
-    pub(crate) queue: Arc<Declared>,
-    /// For the queue, or for the exchange of the message. `None` only for a direct reply.
-    permit: Option<Arc<Permit<WriteTopic>>>,
+/// The room in a batch for the properties of a message, and for the headers of its dead letter.
+const AROUND_A_BODY_BYTES: usize = 320_000;
+
+/// Decides whether a message fits into a queue, and sends it there.
+pub(crate) struct Publisher {
+    cluster: Arc<Cluster>,
+    live: Arc<LiveEntries>,
+    storage: Arc<QueueStorage>,
+    relay: Arc<Relay>,
+    producer: OwnProducer,
+    failures: Attempts,
 }
 
-impl Destination {
-    pub(crate) const fn new(queue: Arc<Declared>, permit: Arc<Permit<WriteTopic>>) -> Self {
-        Self { queue, permit: Some(permit) }
+impl Publisher {
+    pub(super) async fn new(
+        cluster: &Arc<Cluster>,
+        live: &Arc<LiveEntries>,
+        storage: &Arc<QueueStorage>,
+        relay: &Arc<Relay>,
+    ) -> Result<Self> {
+        let settings =
+            ProducerSettings { delivery_timeout: Duration::from_secs(120), when_full: WhenFull::Outlast, ..PRODUCER };
+        Ok(Self {
+            cluster: Arc::clone(cluster),
+            live: Arc::clone(live),
+            storage: Arc::clone(storage),
+            relay: Arc::clone(relay),
+            producer: cluster.client().producer(settings).await.map_err(unavailable)?,
+            failures: Attempts::default(),
+        })
     }
 
-    /// Returns a queue for direct replies, which needs no permit; `None` for any other.
-    pub(crate) fn of_reply(queue: &Arc<Declared>) -> Option<Self> {
-        queue.is_for_replies().then(|| Self { queue: Arc::clone(queue), permit: None })
+    /// Refuses a large message that the topic of a queue, or that of its dead letters, would not take.
+    pub(crate) fn check_size(&self, queue: &Declared, message: &Message) -> Result<()> {
+        let bytes = message.body.len();
+        if bytes <= ORDINARY_BODY_BYTES_MAX {
+            return Ok(());
+        }
+        self.cluster.check_upgraded(&format!("a message above {ORDINARY_BODY_BYTES_MAX} bytes"))?;
+        let Some(native) = self.storage.native_of(queue) else { return Ok(()) };
+        let metadata = self.cluster.metadata();
+        for topic_id in [native.topic_id].into_iter().chain(native.dead_letter_topic) {
+            let Some(topic) = metadata.topic(topic_id) else { continue };
+            ensure!(
+                bytes + AROUND_A_BODY_BYTES
+                    <= self.cluster.node().defaults().settings(&topic.configs).batch_bytes_max as usize,
+                PreconditionFailed,
+                "message size {bytes} is too large; run: tidelog topic alter {} -c batch_bytes_max={}",
+                topic.name,
+                TOPIC_BATCH_BYTES_MAX
+            );
+        }
+        Ok(())
     }
 
-    /// Returns the permit to write to the queue's topic; `None` if the queue is in memory.
-    pub(super) fn permit_to_store(&self) -> Option<&Permit<WriteTopic>> {
-        self.permit.as_deref().filter(|_| !self.queue.exclusive)
-    }
-}
-
-/// What has become of a copy, from best to worst.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Outcome {
-    /// The queue has it, or was deleted.
-    #[default]
-    Done,
-    /// The queue is full, closing, or exclusive on a broker that only this one cannot reach.
-    Refused,
-    /// The copy may or may not be stored.
-    Failed(String),
-}
-
-/// A copy on its way to a queue.
-pub(crate) enum Sending {
-    Ended(Outcome),
-    Stored { delivery: Delivery, queue: Arc<Declared>, _counted: Option<[Counted; 2]> },
-    Relayed(oneshot::Receiver<Outcome>),
-}
-
-impl Hub {
-    /// Returns the queues of a message, and removes its header `BCC`.
-    pub(crate) async fn route(
-        &self,
-        virtual_host: &str,
-        message: &mut Message,
-        may_claim: MayClaim<'_>,
-    ) -> Result<Targets> {
-        let targets = match self.known_route(virtual_host, message) {
-            Some(targets) if !targets.is_empty() && targets.iter().all(|queue| self.is_open(queue)) => targets,
-            _ => Box::pin(self.find_route(virtual_host, message, may_claim)).await?,
+    /// Takes the room for a message, which the caller sends next.
+    pub(crate) async fn has_room(&self, queue: &Declared, message: &Message) -> Result<bool> {
+        let rejects = queue.options().overflow.rejects() && queue.options().limits_length();
+        let Some(storage) = queue.storage.get().filter(|_| rejects) else { return Ok(true) };
+        let with_message = |length: Length| {
+            let messages = length.messages + 1;
+            let bytes = length.bytes + message.body.len() as u64;
+            (!queue.options().is_exceeded_by(messages, bytes)).then_some(Length { messages, bytes, ..length })
         };
-        message.set_header("BCC", None);
-        self.metrics.unroutable.inc_by(targets.is_empty().into());
-        Ok(targets)
+        let mut length = storage.length.lock().await;
+        *length = length.filter(|known| known.counted.elapsed() < COUNT_AGE_MAX).and_then(with_message);
+        if length.is_none() {
+            // Read first, because these messages may be stored during the call.
+            let unconfirmed = storage.unconfirmed.get().unsigned_abs();
+            let unconfirmed_bytes = storage.unconfirmed_bytes.get().unsigned_abs();
+            let counts = match self.storage.all_counts(queue).await {
+                Err(fault) if fault.code == Code::NotFound => return Ok(true),
+                counts => counts?,
+            };
+            let messages = counts.ready + unconfirmed;
+            let bytes = counts.ready_bytes + unconfirmed_bytes;
+            *length = with_message(Length { messages, bytes, counted: Instant::now() });
+        }
+        Ok(length.is_some())
     }
 
-    pub(crate) fn send(self: &Arc<Self>, to: &Destination, message: &Message) -> Sending {
+    pub(crate) fn send(&self, to: &Destination, message: &Message) -> Sending {
         let queue = &to.queue;
-        if queue.exclusive && queue.broker() != self.me() {
-            return Sending::Relayed(self.relay(queue, message));
+        if queue.exclusive && queue.broker() != self.cluster.me() {
+            return Sending::Relayed(self.relay.relay(queue, message));
         }
         let Some(permit) = to.permit_to_store() else {
-            return Sending::Ended(if self.push(queue.id, message) { Outcome::Done } else { Outcome::Refused });
+            return Sending::Ended(if self.live.push(queue.id, message) { Outcome::Done } else { Outcome::Refused });
         };
-        if !self.is_open(queue) && self.is_deleted(queue) {
-            return Sending::Ended(self.missed(queue));
+        if !self.storage.is_open(queue) && self.storage.is_deleted(queue) {
+            return Sending::Ended(missed(&self.cluster, queue));
         }
         let _counted = queue.storage.get().map(|storage| storage.reserve(&message.body));
-        let headers = record_headers(queue, message, self.node().clock());
+        let headers = record_headers(queue, message, self.cluster.node().clock());
         let headers = headers.borrowed();
-        let failure = match self.producer.send_routed(permit, queue.topic(), &message.record(&headers, self.now_ms())) {
-            Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(queue), _counted },
-            Some(Err(error)) => error.to_string(),
-            None if self.is_deleted(queue) => return Sending::Ended(self.missed(queue)),
-            None => "its topic was replaced, or too many messages wait".to_owned(),
-        };
+        let failure =
+            match self.producer.send_routed(permit, queue.topic(), &message.record(&headers, self.cluster.now_ms())) {
+                Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(queue), _counted },
+                Some(Err(error)) => error.to_string(),
+                None if self.storage.is_deleted(queue) => return Sending::Ended(missed(&self.cluster, queue)),
+                None => "its topic was replaced, or too many messages wait".to_owned(),
+            };
         Sending::Ended(Outcome::Failed(format!("{queue} has not stored a message: {failure}")))
+    }
+
+    /// Stops waiting for a copy whose queue is deleted, because the producer would wait until its timeout.
+    pub(crate) fn end_if_deleted(&self, copy: &mut Sending) {
+        if let Sending::Stored { queue, .. } = copy
+            && self.storage.is_deleted(queue)
+        {
+            *copy = Sending::Ended(missed(&self.cluster, queue));
+        }
     }
 
     /// Returns the name under which any broker reaches a queue for direct replies.
     pub(crate) fn reply_address(&self, id: Id) -> String {
-        format!("{REPLY_TO}.{}.{}", self.me(), key_of(id))
+        format!("{REPLY_TO}.{}.{}", self.cluster.me(), key_of(id))
     }
 
-    /// Adds a message to an exclusive queue of this broker. Returns `false` if that refuses it.
-    pub(super) fn push(&self, id: Id, message: &Message) -> bool {
-        let queue = self.exclusive(id);
-        self.count(Removal::AmqpQueueDeleted, queue.is_none().into());
-        queue.is_none_or(|queue| queue.push(message))
-    }
-
-    /// Checks whether a stored queue has ended or has lost its topic, even if another has its name by now.
-    pub(crate) fn is_deleted(&self, queue: &Declared) -> bool {
-        queue.has_ended() || self.has_lost_topic(queue)
-    }
-
-    pub(super) fn has_lost_topic(&self, queue: &Declared) -> bool {
-        queue.storage.get().is_some_and(|it| self.metadata.borrow().topic(it.topic_id).is_none())
-    }
-
-    /// Counts a copy whose queue was deleted after the routing, and returns its outcome.
-    pub(super) fn missed(&self, queue: &Declared) -> Outcome {
-        let outcome = stored_in(queue);
-        self.count(Removal::AmqpQueueDeleted, (outcome == Outcome::Done).into());
-        outcome
-    }
-
-    fn known_route(&self, virtual_host: &str, message: &mut Message) -> Option<Targets> {
-        let topology = self.topology.read();
-        if !message.exchange.is_empty() {
-            self.is_caught_up().then_some(())?;
-            let exchange = topology.named(Kind::Exchange, virtual_host, &message.exchange)?;
-            let mut targets = topology.route(exchange, message);
-            targets.retain(|queue| queue.options().expires_ms.is_none() || !topology.is_dormant(queue));
-            return Some(targets);
-        }
-        let [key] = message.keys()[..] else { return None };
-        let queue = topology.named(Kind::Queue, virtual_host, str::from_utf8(key).ok()?)?;
-        (queue.options().expires_ms.is_none() || !topology.is_dormant(queue)).then(|| vec![Arc::clone(queue)])
-    }
-
-    /// Returns the queue that a key of the default exchange names, if it takes messages.
-    async fn find_target(&self, wanted: &Entry, may_claim: MayClaim<'_>) -> Result<Option<Arc<Declared>>> {
-        let is_dormant = |queue: &Arc<Declared>| self.topology.read().is_dormant(queue);
-        if self.known(wanted).as_ref().is_some_and(is_dormant) {
-            self.catch_up().await?;
-        }
-        let found = self.find_queue(wanted, may_claim).await?;
-        if found.is_none()
-            && let Some(holder) = self.holder(Kind::Queue, wanted.native().as_str())
-            && !holder.is_named_like(wanted)
-            && let Some(messages) = self.strays.count()
+    /// Logs why a message was not stored, which a nack cannot say, at most once a minute.
+    pub(crate) fn log_failure(&self, outcome: &Outcome) {
+        if let Outcome::Failed(error) = outcome
+            && let Some(messages) = self.failures.count()
         {
-            tracing::warn!(%wanted, %holder, messages, "an unroutable key names a queue of another virtual host");
-        }
-        Ok(found.filter(|queue| !is_dormant(queue)))
-    }
-
-    async fn find_route(&self, virtual_host: &str, message: &mut Message, may_claim: MayClaim<'_>) -> Result<Targets> {
-        let named =
-            |kind: Kind, name: &str| Entry { virtual_host: virtual_host.into(), name: name.into(), ..kind.entry() };
-        let mut targets = Targets::new();
-        if message.exchange.is_empty() {
-            for key in message.keys() {
-                let Ok(name) = str::from_utf8(key) else { continue };
-                let queue = match reply_queue(name) {
-                    None => self.find_target(&named(Kind::Queue, name), may_claim).await?,
-                    found => found,
-                };
-                targets.extend(queue.filter(|queue| targets.iter().all(|other| other.id != queue.id)));
-            }
-            return Ok(targets);
-        }
-        self.catch_up().await?;
-        let wanted = named(Kind::Exchange, &message.exchange);
-        let exchange = self.find_exchange(&wanted).await?.ok_or_else(|| fault!(NotFound, "no {wanted}"))?;
-        let routed = self.topology.read().route(&exchange, message);
-        for queue in routed {
-            targets.extend(self.open(&queue).await?.then_some(queue));
-        }
-        targets.retain(|queue| !self.topology.read().is_dormant(queue));
-        Ok(targets)
-    }
-}
-
-impl Sending {
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Outcome> {
-        Poll::Ready(match self {
-            Self::Ended(outcome) => outcome.clone(),
-            Self::Relayed(answer) => ready!(answer.poll_unpin(context)).unwrap_or(Outcome::Refused),
-            Self::Stored { delivery, queue, .. } => match ready!(delivery.poll_unpin(context)) {
-                Ok(_) => stored_in(queue),
-                Err(error) => Outcome::Failed(format!("{queue} may not have stored a message: {error}")),
-            },
-        })
-    }
-
-    /// Stops waiting if the queue is deleted. The producer would wait until its timeout.
-    pub(crate) fn end_if_deleted(&mut self, hub: &Hub) {
-        if let Self::Stored { queue, .. } = self
-            && hub.is_deleted(queue)
-        {
-            *self = Self::Ended(hub.missed(queue));
+            tracing::warn!(error, messages, "failed to store an AMQP message");
         }
     }
-}
-
-/// Returns the queue of a [reply address](Hub::reply_address). It has no entry, and its random ID is the permission.
-pub(crate) fn reply_queue(name: &str) -> Option<Arc<Declared>> {
-    let (broker, id) = name.strip_prefix(REPLY_TO)?.strip_prefix('.')?.split_once('.')?;
-    let entry =
-        Entry { name: REPLY_TO.into(), exclusive: true, broker_id: broker.parse().ok()?, ..Kind::Queue.entry() };
-    Some(Arc::new(Declared::new(id_of_key(id.as_bytes())?, entry)))
-}
-
-pub(super) fn record_headers<'a>(queue: &'a Declared, message: &'a Message, clock: &ClusterClock) -> Headers<'a> {
-    let now_ms = clock.now_ms();
-    let only_for = (*queue.topic() != queue.native).then(|| queue.native.as_str());
-    let ttl_ms = queue.options().ttl_ms;
-    let priority_max = queue.own_options.priority_max;
-    let has_two_priorities = queue.creates_topic && queue.own_options.has_two_priorities();
-    let needs_seal = message.barred_keys.is_some() && message.keys_beyond(&queue.name).next().is_some();
-    let seal_id = needs_seal.then_some(queue.id);
-    message.record_headers(&Terms { seal_id, ttl_ms, priority_max, has_two_priorities, only_for, now_ms })
-}
-
-/// Checks whether a deletion with `if-empty` has begun, which may not count a message that is stored now.
-pub(super) fn is_closing(queue: &Declared) -> bool {
-    queue.is_closing.load(Ordering::Relaxed)
-}
-
-fn stored_in(queue: &Declared) -> Outcome {
-    if is_closing(queue) { Outcome::Refused } else { Outcome::Done }
 }

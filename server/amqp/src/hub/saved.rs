@@ -17,9 +17,11 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::TopicId;
 
-use super::queues::Phase;
-use super::{Hub, log};
+use super::Hub;
+use super::log::{self, TopologyLog};
+use super::storage::Phase;
 use crate::errors::Retries;
+use crate::topology::Topology;
 use crate::topology::entry::{Change, Declared, Entry, Id, Kind, id_of_key, key_of};
 use crate::wire::fault::{Fault, Result, fault};
 
@@ -67,73 +69,69 @@ impl AmqpTopology for Saved {
             }
             let hub = started(node).await.map_err(passing)?;
             if import.mode == ImportMode::Replace {
-                let removals = hub.replaced(&entries);
-                hub.write_all(removals).await.map_err(passing)?;
+                let removals = replaced(&hub, &entries);
+                write_all(&hub.log, removals).await.map_err(passing)?;
             }
-            let missing = hub.missing(entries)?;
+            let missing = missing(&hub.log.topology(), entries)?;
             if import.mode != ImportMode::Check {
-                hub.write_all(missing).await.map_err(passing)?;
+                write_all(&hub.log, missing).await.map_err(passing)?;
             }
             Ok(Imported { count, lost_queues })
         })
     }
 }
 
-impl Hub {
-    /// Returns the removal of the entries that `wanted` lacks, or has in another form. It spares this cluster's own queues.
-    fn replaced(&self, wanted: &Entries) -> Vec<Change> {
-        let wanted: BTreeMap<_, _> = wanted.iter().map(|(id, entry)| (*id, entry)).collect();
-        let state = self.metadata();
-        let standby = state.mirrors().standby().map(|(name, _)| name);
-        let is_own_queue = |queue: &Declared| match self.phase(queue) {
-            Phase::Ready(native) => state.mirrors().topic(native.topic_id).map(|topic| &topic.mirror) != standby,
-            _ => false,
-        };
-        let kinds = (0..).map_while(|number| Kind::try_from(number).ok()).filter(|kind| outlasts_connections(*kind));
-        let mut existing: Vec<_> = kinds.flat_map(|kind| self.lasting(kind)).collect();
-        existing.sort_by_key(|entry| entry.offset);
+/// Returns the removal of the entries that `wanted` lacks, or has in another form. It spares this cluster's own queues.
+fn replaced(hub: &Hub, wanted: &Entries) -> Vec<Change> {
+    let wanted: BTreeMap<_, _> = wanted.iter().map(|(id, entry)| (*id, entry)).collect();
+    let state = hub.cluster.metadata();
+    let standby = state.mirrors().standby().map(|(name, _)| name);
+    let is_own_queue = |queue: &Declared| match hub.storage.phase(queue) {
+        Phase::Ready(native) => state.mirrors().topic(native.topic_id).map(|topic| &topic.mirror) != standby,
+        _ => false,
+    };
+    let kinds = (0..).map_while(|number| Kind::try_from(number).ok()).filter(|kind| outlasts_connections(*kind));
+    let mut existing: Vec<_> = kinds.flat_map(|kind| hub.log.lasting(kind)).collect();
+    existing.sort_by_key(|entry| entry.offset);
 
-        let mut spared = BTreeSet::new();
-        let mut removed = BTreeSet::new();
-        let mut changes = Vec::new();
-        for entry in existing {
-            let is_orphan = removed.contains(&entry.source) || removed.contains(&entry.target);
-            if !is_orphan && (spared.contains(&entry.target) || entry.kind() == Kind::Queue && is_own_queue(&entry)) {
-                spared.insert(entry.id);
-            } else if is_orphan || entry.has_ended() || wanted.get(&entry.id).is_none_or(|it| **it != unstamped(&entry))
-            {
-                removed.insert(entry.id);
-                changes.push((entry.id, None));
-            }
+    let mut spared = BTreeSet::new();
+    let mut removed = BTreeSet::new();
+    let mut changes = Vec::new();
+    for entry in existing {
+        let is_orphan = removed.contains(&entry.source) || removed.contains(&entry.target);
+        if !is_orphan && (spared.contains(&entry.target) || entry.kind() == Kind::Queue && is_own_queue(&entry)) {
+            spared.insert(entry.id);
+        } else if is_orphan || entry.has_ended() || wanted.get(&entry.id).is_none_or(|it| **it != unstamped(&entry)) {
+            removed.insert(entry.id);
+            changes.push((entry.id, None));
         }
-        // Bindings and marks go first. Otherwise the sweep would remove them too, possibly after their return.
-        changes.reverse();
-        changes
     }
+    // Bindings and marks go first. Otherwise the sweep would remove them too, possibly after their return.
+    changes.reverse();
+    changes
+}
 
-    /// Returns the entries that this cluster lacks. Fails if another entry has the name of one.
-    fn missing(&self, mut entries: Entries) -> Result<Vec<Change>, v1::Error> {
-        let topology = self.topology.read();
-        entries.retain(|(id, _)| topology.get(*id).is_none());
-        for (_, entry) in entries.iter().filter(|(_, it)| matches!(it.kind(), Kind::Exchange | Kind::Queue)) {
-            if topology.named(entry.kind(), &entry.virtual_host, &entry.name).is_some() {
-                let title = title(entry);
-                return Err(refused(&format!(
-                    "{title} has been declared in this cluster; stop its clients, and delete it"
-                )));
-            }
+/// Returns the entries that this cluster lacks. Fails if another entry has the name of one.
+fn missing(topology: &Topology, mut entries: Entries) -> Result<Vec<Change>, v1::Error> {
+    entries.retain(|(id, _)| topology.get(*id).is_none());
+    for (_, entry) in entries.iter().filter(|(_, it)| matches!(it.kind(), Kind::Exchange | Kind::Queue)) {
+        if topology.named(entry.kind(), &entry.virtual_host, &entry.name).is_some() {
+            let title = title(entry);
+            return Err(refused(&format!(
+                "{title} has been declared in this cluster; stop its clients, and delete it"
+            )));
         }
-        // No queue may be without its policy for a moment.
-        entries.sort_by_key(|(_, entry)| !matches!(entry.kind(), Kind::Policy | Kind::VirtualHost));
-        Ok(entries.into_iter().map(|(id, entry)| (id, Some(entry))).collect())
     }
+    // No queue may be without its policy for a moment.
+    entries.sort_by_key(|(_, entry)| !matches!(entry.kind(), Kind::Policy | Kind::VirtualHost));
+    Ok(entries.into_iter().map(|(id, entry)| (id, Some(entry))).collect())
+}
 
-    async fn write_all(&self, changes: Vec<Change>) -> Result<()> {
-        for part in changes.chunks(WRITES_MAX) {
-            self.write(part.to_vec()).await?;
-        }
-        Ok(())
+async fn write_all(log: &TopologyLog, changes: Vec<Change>) -> Result<()> {
+    for part in changes.chunks(WRITES_MAX) {
+        log.write(part.to_vec()).await?;
     }
+    Ok(())
 }
 
 /// Returns the hub, which starts once the topic exists, with all of the topology.
@@ -141,7 +139,7 @@ async fn started(node: &Node) -> Result<Arc<Hub>> {
     let retries = Retries::new();
     loop {
         if let Some(hub) = Hub::of(node) {
-            return hub.catch_up().await.map(|()| hub);
+            return hub.log.catch_up().await.map(|()| hub);
         }
         let starting = fault!(Unavailable, "the AMQP listener is starting");
         retries.after(starting).await?;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use tidelog_broker::access::Access;
 use tidelog_broker::access::identity::Identity;
@@ -14,10 +15,11 @@ use tidelog_proto::security::{
     AccessMode, Effect, Grantee, Operation, Pattern, RESERVED_TOPICS, Resource, ResourcePattern, Rule,
     TRANSACTION_PREFIX, VIRTUAL_HOST_PREFIX, virtual_host_group,
 };
-use tidelog_raft::metadata::ClusterVersion;
 use tidelog_raft::metadata::security::{Roles, Security};
 
-use super::Hub;
+use super::cluster::Cluster;
+use super::declarations::Declarations;
+use super::log::TopologyLog;
 use crate::session::Session;
 use crate::session::rights::Rights;
 use crate::topology::entry::{Entry, Kind};
@@ -28,16 +30,27 @@ use crate::wire::fault::{Code, Fault, Result, ensure, fault};
 const OPERATIONS: [Operation; 5] =
     [Operation::Read, Operation::Write, Operation::Create, Operation::Alter, Operation::Delete];
 
+/// Admits users to virtual hosts, and creates and removes these.
+pub(crate) struct VirtualHosts {
+    cluster: Arc<Cluster>,
+    log: Arc<TopologyLog>,
+    declarations: Arc<Declarations>,
+}
+
 /// Proves that the caller may do everything with all present and future exchanges and queues of a virtual host.
 pub(crate) struct MayManage(());
 
-impl Hub {
+impl VirtualHosts {
+    pub(super) fn new(cluster: &Arc<Cluster>, log: &Arc<TopologyLog>, declarations: &Arc<Declarations>) -> Self {
+        Self { cluster: Arc::clone(cluster), log: Arc::clone(log), declarations: Arc::clone(declarations) }
+    }
+
     /// Authorizes a change that reaches a whole virtual host. A policy can redirect or drop the messages of any queue.
     pub(crate) fn may_manage(&self, access: &Access, virtual_host: &str) -> Result<MayManage> {
         let access = access.in_virtual_host(virtual_host);
         let prefix = names::prefix(virtual_host);
         let any_name = format!("{prefix}*");
-        let state = self.metadata();
+        let state = self.cluster.metadata();
         // These names stand for all that a rule could deny to the caller.
         let denied =
             all_rules(state.security()).flat_map(|(_, rules)| rules).filter_map(|rule| pattern_of(rule, Effect::Deny));
@@ -63,8 +76,8 @@ impl Hub {
     /// Checks that a virtual host exists or may be created, and that the user may open it.
     pub(crate) async fn open_virtual_host(&self, rights: &Rights, virtual_host: &str) -> Result<()> {
         self.admit(rights, virtual_host)?;
-        if !self.node().config.amqp_auto_create_virtual_hosts && !self.has_virtual_host(virtual_host) {
-            self.catch_up().await?;
+        if !self.cluster.node().config.amqp_auto_create_virtual_hosts && !self.has_virtual_host(virtual_host) {
+            self.log.catch_up().await?;
             ensure!(self.has_virtual_host(virtual_host), NotAllowed, "vhost {virtual_host} not found");
         }
         Ok(())
@@ -81,33 +94,13 @@ impl Hub {
         }
     }
 
-    /// Checks whether a name stands for a queue whose topic no declaration has created.
-    pub(crate) fn is_foreign(&self, virtual_host: &str, name: &str) -> bool {
-        let known = self.topology.read().named(Kind::Queue, virtual_host, name).cloned();
-        match known {
-            Some(queue) => !queue.exclusive && !queue.creates_topic,
-            None => self.adoptable(&names::topic(virtual_host, name)).is_some(),
-        }
-    }
-
-    /// Checks that all brokers can tell an entry from another whose usual native name is the same.
-    pub(super) fn check_separation(&self, wanted: &Entry) -> Result<()> {
-        ensure!(
-            self.metadata().cluster_version() >= Some(ClusterVersion::FOURTH),
-            PreconditionFailed,
-            "another virtual host has the native name of {wanted}; to have both needs cluster version 4; run: tidelog \
-             cluster upgrade"
-        );
-        Ok(())
-    }
-
     /// Returns a warning if a prefix rule matches a stored queue of a virtual host that its holder cannot open.
     pub(crate) fn overlapping_rule(&self) -> Option<String> {
-        let state = self.metadata();
+        let state = self.cluster.metadata();
         if state.security().mode == AccessMode::Open {
             return None;
         }
-        let stored: Vec<_> = self.topology.read().all(Kind::Queue).filter(|it| it.creates_topic).cloned().collect();
+        let stored: Vec<_> = self.log.topology().all(Kind::Queue).filter(|it| it.creates_topic).cloned().collect();
         let queues: BTreeMap<&str, _> = stored.iter().map(|queue| (queue.native.as_str(), queue)).collect();
         for (grantee, rules) in all_rules(state.security()) {
             let listed: Vec<_> = rules.iter().collect();
@@ -171,15 +164,27 @@ impl Hub {
 
     pub(crate) fn has_virtual_host(&self, virtual_host: &str) -> bool {
         let host = names::host(virtual_host);
-        let has_entries = self.topology.read().hosts().any(|other| other == host);
-        let is_created = self.topology.read().virtual_host(host).is_some();
+        let has_entries = self.log.topology().hosts().any(|other| other == host);
+        let is_created = self.log.topology().virtual_host(host).is_some();
         let named = ResourcePattern::Group(Pattern::Exact(virtual_host_group(host)));
-        let state = self.metadata();
+        let state = self.cluster.metadata();
         host.is_empty()
             || has_entries
             || is_created
-            || !self.entries_in(host, Kind::Policy).is_empty()
+            || !self.log.entries_in(host, Kind::Policy).is_empty()
             || all_rules(state.security()).flat_map(|(_, rules)| rules).any(|rule| rule.resource == named)
+    }
+
+    pub(crate) async fn put_virtual_host(&self, _: &MayManage, host: Entry) -> Result<()> {
+        self.cluster.check_upgraded("creating a virtual host")?;
+        self.declarations.add(host.named_id(), host, None).await
+    }
+
+    /// Removes the exchanges, the policies and the entry of a virtual host.
+    pub(crate) async fn remove_virtual_host(&self, _: &MayManage, virtual_host: &str) -> Result<()> {
+        let kinds = [Kind::Exchange, Kind::Policy, Kind::VirtualHost];
+        let ids = kinds.into_iter().flat_map(|kind| self.log.entries_in(virtual_host, kind)).map(|it| it.id).collect();
+        self.declarations.remove(ids).await
     }
 
     /// Checks whether rules open a virtual host. Those for all topics or groups do not if the prefix of another virtual
@@ -231,7 +236,7 @@ impl Hub {
 
     /// Checks whether a text is the prefix of a virtual host that has used it before the one with `prefix`.
     fn is_taken(&self, text: &str, prefix: &str) -> bool {
-        let topology = self.topology.read();
+        let topology = self.log.topology();
         let first_use = |of_host: &str| {
             let first = |kind| {
                 topology

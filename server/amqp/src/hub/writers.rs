@@ -12,15 +12,17 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tidelog_broker::security::follower::RulesFollower;
 use tidelog_proto::api::v1;
-use tidelog_proto::ids::{TopicId, TopicName};
+use tidelog_proto::ids::TopicName;
 use tidelog_proto::queue::DLQ_SOURCE;
 use tidelog_proto::security::AccessMode;
 use tidelog_raft::metadata::security::Security;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::hub::Hub;
-use crate::hub::log::agenda::Agenda;
+use super::cluster::Cluster;
+use super::log::TopologyLog;
+use super::log::agenda::Agenda;
+use super::storage::QueueStorage;
 use crate::message::Message;
 use crate::message::barred::BarredKeys;
 use crate::message::record::{PROPERTIES, SEAL, header};
@@ -40,10 +42,14 @@ const VERSIONS_MAX: usize = 1024;
 /// The former writers in one write to `__amqp`.
 const WRITTEN_MAX: usize = 256;
 
-#[derive(Default)]
-pub(super) struct RecentRules {
-    /// The versions from the first on whose former writers are not recorded yet.
+/// Records who has lost the right to write to the topics of a queue, and where its records end.
+pub(super) struct FormerWriters {
+    cluster: Arc<Cluster>,
+    log: Arc<TopologyLog>,
+    storage: Arc<QueueStorage>,
+    /// The versions of the rules, from the first whose former writers are not recorded yet.
     versions: Mutex<VecDeque<Arc<Security>>>,
+    /// Wakes the task that records them.
     changed: Notify,
 }
 
@@ -62,6 +68,216 @@ pub(super) struct Origin {
 pub(super) struct Place {
     partition: usize,
     offset: u64,
+}
+
+impl FormerWriters {
+    pub(super) fn new(cluster: &Arc<Cluster>, log: &Arc<TopologyLog>, storage: &Arc<QueueStorage>) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            log: Arc::clone(log),
+            storage: Arc::clone(storage),
+            versions: Mutex::default(),
+            changed: Notify::new(),
+        }
+    }
+
+    pub(super) fn barred_keys(&self, queue: &Declared, message: &Message, origin: &Origin) -> BarredKeys {
+        let listed = BarredKeys::of_seal(&origin.seal);
+        if message.keys_beyond(&queue.name).next().is_none() || origin.seal == message.seal(queue.id, &listed) {
+            return listed;
+        }
+        // A message from before the seals has only the check of the queue's owner, as it had when it was published.
+        let predates_seals = origin.has_properties
+            && queue.own_options.next_exchange.is_some()
+            && self.log.topology().mark(queue.id, Kind::Sealed).is_none_or(|mark| origin.source.is_before(mark));
+        let [source, letters] = self.topics_of(queue);
+        let mut writers = self.possible_writers(queue, &letters, origin.letter);
+        if !predates_seals {
+            writers.extend(self.possible_writers(queue, &source, origin.source));
+        }
+        let security = self.cluster.security();
+        let host = queue.virtual_host.as_str();
+        BarredKeys::of(message.keys_beyond(&queue.name).filter(|key| {
+            let topic = self.storage.topic_of_key(host, key);
+            let may_write = |writer: &Writer| writer.may_write(&security, topic.as_str(), Some(host));
+            origin.is_inherited || listed.contains(key) || !writers.iter().all(may_write)
+        }))
+    }
+
+    /// Checks whether a queue needs the mark `Sealed` now.
+    pub(super) fn lacks_seal_mark(&self, queue: &Declared) -> bool {
+        let has_route = !queue.exclusive && queue.own_options.next_exchange.is_some();
+        has_route
+            && self.cluster.has_logins()
+            && self.cluster.is_upgraded()
+            && self.log.topology().mark(queue.id, Kind::Sealed).is_none()
+    }
+
+    pub(super) fn seal_mark(&self, queue: &Declared, ends: Vec<u64>) -> Change {
+        let owner = self.cluster.native_queue(&queue.native).and_then(|native| native.owner.clone());
+        let is_unrestricted = owner.filter(|owner| !owner.is_deleted).is_some_and(|owner| {
+            Writer::new(&owner.user, &owner.jwt_roles).is_unrestricted(&self.cluster.security(), &queue.virtual_host)
+        });
+        (
+            Kind::Sealed.mark_of(queue.id),
+            Some(Entry { target: queue.id, ends, is_unrestricted, ..Kind::Sealed.entry() }),
+        )
+    }
+
+    /// Keeps each version of the rules, also while `supervise_writers` waits for the cluster.
+    pub(super) async fn follow_rules(self: Arc<Self>) {
+        let mut metadata = self.cluster.watch_metadata();
+        while metadata.changed().await.is_ok() {
+            self.note_rules();
+        }
+    }
+
+    pub(super) fn note_rules(&self) {
+        let mut versions = self.versions.lock();
+        let security = self.cluster.security();
+        if versions.back().is_none_or(|last| last.version != security.version) {
+            versions.truncate(VERSIONS_MAX - 1);
+            versions.push_back(security);
+            self.changed.notify_one();
+        }
+    }
+
+    /// Records former writers. Every broker does, so that the loss of one forgets none. The leader of `__amqp` adds ends.
+    pub(super) async fn run(self: Arc<Self>) {
+        let follower = RulesFollower::register(self.cluster.node());
+        let record = async {
+            loop {
+                timeout(INTERVAL, self.changed.notified()).await.ok();
+                if let Err(fault) = self.record_former_writers().await {
+                    tracing::debug!(error = fault.text, "failed to record former writers, will retry");
+                }
+                if let Some(recorded) = self.versions.lock().front() {
+                    follower.advance(recorded.version);
+                }
+            }
+        };
+        tokio::join!(record, self.supervise_ends());
+    }
+
+    async fn supervise_ends(&self) {
+        let mut agendas = None;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if !(self.cluster.has_logins() && self.cluster.is_upgraded() && self.log.leads_topology()) {
+                agendas = None;
+                continue;
+            }
+            for agenda in agendas.get_or_insert_with(|| [Kind::Queue, Kind::FormerWriter].map(Agenda::new)) {
+                for entry in self.log.next_round(agenda) {
+                    if !self.record_ends(&entry).await.unwrap_or(false) {
+                        agenda.revisit(entry.id, Duration::ZERO);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Records where the unsealed messages of a queue end, or the records of a former writer. Returns `false` if it is
+    /// too early for that.
+    async fn record_ends(&self, entry: &Declared) -> Result<bool> {
+        if entry.kind() == Kind::Queue && self.lacks_seal_mark(entry) {
+            let Some(native) = self.storage.native_of(entry) else { return Ok(false) };
+            let ends = self.cluster.ends_of(Some(native.topic_id)).await?;
+            self.log.catch_up().await?;
+            self.log
+                .write(self.lacks_seal_mark(entry).then(|| self.seal_mark(entry, ends)).into_iter().collect())
+                .await?;
+        } else if entry.kind() == Kind::FormerWriter && entry.ends.is_empty() {
+            if entry.read_at.elapsed() < LAG {
+                return Ok(false);
+            }
+            let ends = self.cluster.ends_of(entry.own_topics().pop()).await?;
+            if self.log.topology().get(entry.id).is_none_or(|current| current.offset != entry.offset) {
+                return Ok(false);
+            }
+            let has_records = ends.iter().any(|end| *end > 0);
+            self.log.write(vec![(entry.id, has_records.then(|| Entry { ends, ..Entry::clone(entry) }))]).await?;
+        }
+        Ok(true)
+    }
+
+    async fn record_former_writers(&self) -> Result<()> {
+        loop {
+            let oldest: Vec<_> = self.versions.lock().iter().take(2).cloned().collect();
+            let [before, after] = oldest.as_slice() else { return Ok(()) };
+            let remaining = self.writers(after);
+            for writer in self.writers(before) {
+                let after = remaining.contains(&writer).then_some(&**after);
+                if self.cluster.is_upgraded() && after.is_none_or(|after| !writer.has_same_rules(before, after)) {
+                    self.log.catch_up().await?;
+                    for changes in self.lost_topics(&writer, before, after).chunks(WRITTEN_MAX) {
+                        self.log.write(changes.to_vec()).await?;
+                    }
+                    tokio::task::yield_now().await;
+                }
+            }
+            self.versions.lock().pop_front();
+        }
+    }
+
+    /// Returns the missing entries for the topics that a writer has lost. `after` is `None` if it no longer exists.
+    fn lost_topics(&self, writer: &Writer, before: &Security, after: Option<&Security>) -> Vec<Change> {
+        let queues: Vec<_> = self.log.topology().all(Kind::Queue).filter(|it| !it.exclusive).cloned().collect();
+        let has_room = self.log.topology().count(Kind::FormerWriter) < Kind::FormerWriter.limit().count;
+        let metadata = self.cluster.metadata();
+        let mut changes = Vec::new();
+        for queue in queues {
+            for topic in self.topics_of(&queue).iter().filter_map(|name| metadata.topic_by_name(name)) {
+                let may_write = |security: &Security| writer.may_write(security, topic.name.as_str(), None);
+                if !may_write(before)
+                    || after.is_some_and(may_write)
+                    || writer.is_unrestricted(before, &queue.virtual_host)
+                {
+                    continue;
+                }
+                let writer = has_room.then(|| Box::new(writer.clone()));
+                let topic_ids = topic.id.get().to_vec();
+                let entry = Entry { target: queue.id, writer, topic_ids, ..Kind::FormerWriter.entry() };
+                let id = digest(&entry.encode_to_vec());
+                if self.log.topology().get(id).is_none_or(|known| known.security_version < before.version) {
+                    changes.push((id, Some(Entry { security_version: before.version, ..entry })));
+                }
+            }
+        }
+        changes
+    }
+
+    /// Lists those that can have written a record to a topic of a queue, unless they could write to all queues.
+    fn possible_writers(&self, queue: &Declared, topic: &TopicName, place: Place) -> BTreeSet<Writer> {
+        self.note_rules();
+        // A version leaves this list only when the topology has its former writers.
+        let versions = self.versions.lock().clone();
+        let mut writers = BTreeSet::new();
+        for security in &versions {
+            writers.extend(self.writers(security).into_iter().filter(|writer| {
+                writer.may_write(security, topic.as_str(), None)
+                    && !writer.is_unrestricted(security, &queue.virtual_host)
+            }));
+        }
+        let topic_id = self.cluster.metadata().topic_by_name(topic).map(|topic| topic.id);
+        for former in self.log.topology().of(queue.id, Kind::FormerWriter) {
+            if topic_id.is_none_or(|id| former.own_topics() == [id]) && place.is_before(former) {
+                // A writer without a name may write nothing.
+                writers.insert(former.writer.as_deref().cloned().unwrap_or_default());
+            }
+        }
+        writers
+    }
+
+    fn writers(&self, security: &Security) -> BTreeSet<Writer> {
+        let config = &self.cluster.node().config;
+        let accepts_jwts = config.jwt_issuer.is_some() || !config.jwt_issuers.is_empty();
+        if security.mode == AccessMode::Login { Writer::all(security, accepts_jwts) } else { BTreeSet::new() }
+    }
+
+    fn topics_of(&self, queue: &Declared) -> [TopicName; 2] {
+        [queue.native.clone(), names::dead_letters(&queue.native)].map(|name| self.cluster.topic_of(name))
+    }
 }
 
 impl Origin {
@@ -83,226 +299,5 @@ impl Origin {
 impl Place {
     pub(super) fn is_before(self, entry: &Entry) -> bool {
         entry.ends.is_empty() || entry.ends.get(self.partition).is_some_and(|end| self.offset < *end)
-    }
-}
-
-impl Hub {
-    pub(crate) fn has_logins(&self) -> bool {
-        self.metadata.borrow().security().mode == AccessMode::Login
-    }
-
-    /// Returns the topic whose rules apply to the queue that a key names, which need not exist.
-    pub(crate) fn topic_of_key(&self, virtual_host: &str, key: &str) -> TopicName {
-        let native = self.topology.read().named(Kind::Queue, virtual_host, key).map(|queue| queue.native.clone());
-        native.unwrap_or_else(|| names::topic(virtual_host, key))
-    }
-
-    pub(super) fn barred_keys(&self, queue: &Declared, message: &Message, origin: &Origin) -> BarredKeys {
-        let listed = BarredKeys::of_seal(&origin.seal);
-        if message.keys_beyond(&queue.name).next().is_none() || origin.seal == message.seal(queue.id, &listed) {
-            return listed;
-        }
-        // A message from before the seals has only the check of the queue's owner, as it had when it was published.
-        let predates_seals = origin.has_properties
-            && queue.own_options.next_exchange.is_some()
-            && self.topology.read().mark(queue.id, Kind::Sealed).is_none_or(|mark| origin.source.is_before(mark));
-        let [source, letters] = self.topics_of(queue);
-        let mut writers = self.possible_writers(queue, &letters, origin.letter);
-        if !predates_seals {
-            writers.extend(self.possible_writers(queue, &source, origin.source));
-        }
-        let security = self.security();
-        let host = queue.virtual_host.as_str();
-        BarredKeys::of(message.keys_beyond(&queue.name).filter(|key| {
-            let topic = self.topic_of_key(host, key);
-            let may_write = |writer: &Writer| writer.may_write(&security, topic.as_str(), Some(host));
-            origin.is_inherited || listed.contains(key) || !writers.iter().all(may_write)
-        }))
-    }
-
-    /// Checks whether a queue needs the mark `Sealed` now.
-    pub(super) fn lacks_seal_mark(&self, queue: &Declared) -> bool {
-        let has_route = !queue.exclusive && queue.own_options.next_exchange.is_some();
-        has_route
-            && self.has_logins()
-            && self.is_upgraded()
-            && self.topology.read().mark(queue.id, Kind::Sealed).is_none()
-    }
-
-    pub(super) fn seal_mark(&self, queue: &Declared, ends: Vec<u64>) -> Change {
-        let owner = self.native_queue(&queue.native).and_then(|native| native.owner.clone());
-        let is_unrestricted = owner.filter(|owner| !owner.is_deleted).is_some_and(|owner| {
-            Writer::new(&owner.user, &owner.jwt_roles).is_unrestricted(&self.security(), &queue.virtual_host)
-        });
-        (
-            Kind::Sealed.mark_of(queue.id),
-            Some(Entry { target: queue.id, ends, is_unrestricted, ..Kind::Sealed.entry() }),
-        )
-    }
-
-    /// Keeps each version of the rules, also while `supervise_writers` waits for the cluster.
-    pub(super) async fn follow_rules(self: Arc<Self>) {
-        let mut metadata = self.metadata.clone();
-        while metadata.changed().await.is_ok() {
-            self.note_rules();
-        }
-    }
-
-    pub(super) fn note_rules(&self) {
-        let mut versions = self.recent_rules.versions.lock();
-        let security = self.security();
-        if versions.back().is_none_or(|last| last.version != security.version) {
-            versions.truncate(VERSIONS_MAX - 1);
-            versions.push_back(security);
-            self.recent_rules.changed.notify_one();
-        }
-    }
-
-    /// Records former writers. Every broker does, so that the loss of one forgets none. The leader of `__amqp` adds ends.
-    pub(super) async fn supervise_writers(self: Arc<Self>) {
-        let follower = RulesFollower::register(self.node());
-        let record = async {
-            loop {
-                timeout(INTERVAL, self.recent_rules.changed.notified()).await.ok();
-                if let Err(fault) = self.record_former_writers().await {
-                    tracing::debug!(error = fault.text, "failed to record former writers, will retry");
-                }
-                if let Some(recorded) = self.recent_rules.versions.lock().front() {
-                    follower.advance(recorded.version);
-                }
-            }
-        };
-        tokio::join!(record, self.supervise_ends());
-    }
-
-    async fn supervise_ends(&self) {
-        let mut agendas = None;
-        loop {
-            tokio::time::sleep(INTERVAL).await;
-            if !(self.has_logins() && self.is_upgraded() && self.leads_topology()) {
-                agendas = None;
-                continue;
-            }
-            for agenda in agendas.get_or_insert_with(|| [Kind::Queue, Kind::FormerWriter].map(Agenda::new)) {
-                for entry in self.next_round(agenda) {
-                    if !self.record_ends(&entry).await.unwrap_or(false) {
-                        agenda.revisit(entry.id, Duration::ZERO);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Records where the unsealed messages of a queue end, or the records of a former writer. Returns `false` if it is
-    /// too early for that.
-    async fn record_ends(&self, entry: &Declared) -> Result<bool> {
-        if entry.kind() == Kind::Queue && self.lacks_seal_mark(entry) {
-            let Some(native) = self.native_of(entry) else { return Ok(false) };
-            let ends = self.ends_of(Some(native.topic_id)).await?;
-            self.catch_up().await?;
-            self.write(self.lacks_seal_mark(entry).then(|| self.seal_mark(entry, ends)).into_iter().collect()).await?;
-        } else if entry.kind() == Kind::FormerWriter && entry.ends.is_empty() {
-            if entry.read_at.elapsed() < LAG {
-                return Ok(false);
-            }
-            let ends = self.ends_of(entry.own_topics().pop()).await?;
-            if self.topology.read().get(entry.id).is_none_or(|current| current.offset != entry.offset) {
-                return Ok(false);
-            }
-            let has_records = ends.iter().any(|end| *end > 0);
-            self.write(vec![(entry.id, has_records.then(|| Entry { ends, ..Entry::clone(entry) }))]).await?;
-        }
-        Ok(true)
-    }
-
-    pub(super) async fn ends_of(&self, topic_id: Option<TopicId>) -> Result<Vec<u64>> {
-        let Some(topic) = topic_id.and_then(|id| self.metadata().topic(id).cloned()) else { return Ok(vec![0]) };
-        let mut ends = Vec::new();
-        for partition in 0..topic.partition_count() {
-            ends.push(self.end_of(topic.id, partition).await?);
-        }
-        Ok(ends)
-    }
-
-    async fn record_former_writers(&self) -> Result<()> {
-        loop {
-            let oldest: Vec<_> = self.recent_rules.versions.lock().iter().take(2).cloned().collect();
-            let [before, after] = oldest.as_slice() else { return Ok(()) };
-            let remaining = self.writers(after);
-            for writer in self.writers(before) {
-                let after = remaining.contains(&writer).then_some(&**after);
-                if self.is_upgraded() && after.is_none_or(|after| !writer.has_same_rules(before, after)) {
-                    self.catch_up().await?;
-                    for changes in self.lost_topics(&writer, before, after).chunks(WRITTEN_MAX) {
-                        self.write(changes.to_vec()).await?;
-                    }
-                    tokio::task::yield_now().await;
-                }
-            }
-            self.recent_rules.versions.lock().pop_front();
-        }
-    }
-
-    /// Returns the missing entries for the topics that a writer has lost. `after` is `None` if it no longer exists.
-    fn lost_topics(&self, writer: &Writer, before: &Security, after: Option<&Security>) -> Vec<Change> {
-        let queues: Vec<_> = self.topology.read().all(Kind::Queue).filter(|it| !it.exclusive).cloned().collect();
-        let has_room = self.topology.read().count(Kind::FormerWriter) < Kind::FormerWriter.limit().count;
-        let metadata = self.metadata();
-        let mut changes = Vec::new();
-        for queue in queues {
-            for topic in self.topics_of(&queue).iter().filter_map(|name| metadata.topic_by_name(name)) {
-                let may_write = |security: &Security| writer.may_write(security, topic.name.as_str(), None);
-                if !may_write(before)
-                    || after.is_some_and(may_write)
-                    || writer.is_unrestricted(before, &queue.virtual_host)
-                {
-                    continue;
-                }
-                let writer = has_room.then(|| Box::new(writer.clone()));
-                let topic_ids = topic.id.get().to_vec();
-                let entry = Entry { target: queue.id, writer, topic_ids, ..Kind::FormerWriter.entry() };
-                let id = digest(&entry.encode_to_vec());
-                if self.topology.read().get(id).is_none_or(|known| known.security_version < before.version) {
-                    changes.push((id, Some(Entry { security_version: before.version, ..entry })));
-                }
-            }
-        }
-        changes
-    }
-
-    /// Lists those that can have written a record to a topic of a queue, unless they could write to all queues.
-    fn possible_writers(&self, queue: &Declared, topic: &TopicName, place: Place) -> BTreeSet<Writer> {
-        self.note_rules();
-        // A version leaves this list only when the topology has its former writers.
-        let versions = self.recent_rules.versions.lock().clone();
-        let mut writers = BTreeSet::new();
-        for security in &versions {
-            writers.extend(self.writers(security).into_iter().filter(|writer| {
-                writer.may_write(security, topic.as_str(), None)
-                    && !writer.is_unrestricted(security, &queue.virtual_host)
-            }));
-        }
-        let topic_id = self.metadata().topic_by_name(topic).map(|topic| topic.id);
-        for former in self.topology.read().of(queue.id, Kind::FormerWriter) {
-            if topic_id.is_none_or(|id| former.own_topics() == [id]) && place.is_before(former) {
-                // A writer without a name may write nothing.
-                writers.insert(former.writer.as_deref().cloned().unwrap_or_default());
-            }
-        }
-        writers
-    }
-
-    fn writers(&self, security: &Security) -> BTreeSet<Writer> {
-        let config = &self.node().config;
-        let accepts_jwts = config.jwt_issuer.is_some() || !config.jwt_issuers.is_empty();
-        if security.mode == AccessMode::Login { Writer::all(security, accepts_jwts) } else { BTreeSet::new() }
-    }
-
-    fn topics_of(&self, queue: &Declared) -> [TopicName; 2] {
-        [queue.native.clone(), names::dead_letters(&queue.native)].map(|name| self.topic_of(name))
-    }
-
-    fn security(&self) -> Arc<Security> {
-        Arc::clone(self.metadata.borrow().security())
     }
 }

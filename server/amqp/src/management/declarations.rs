@@ -15,7 +15,7 @@ use crate::wire::method::Method;
 impl Call<'_> {
     pub(super) async fn declare(&self, named: Entry) -> Result<Reply> {
         let wanted = read_declaration(named, &mut self.fields()?)?;
-        let is_new = self.hub.known(&wanted).is_none();
+        let is_new = self.hub.log.known(&wanted).is_none();
         let arguments = wanted.table().without(&[]);
         let is_queue = wanted.kind() == Kind::Queue;
         let Entry { virtual_host, name, exchange_type: kind, durable, auto_delete, internal, .. } = wanted;
@@ -124,11 +124,11 @@ impl Call<'_> {
         channel.may_describe(&self.access, wanted).await?;
         // As in a passive declaration, a look at a queue of another protocol does not claim it.
         let unclaimed = || {
-            let copied = self.hub.with_copied_name(wanted);
-            self.hub.adoptable(&copied.native())?;
+            let copied = self.hub.storage.with_copied_name(wanted);
+            self.hub.storage.adoptable(&copied.native())?;
             Some(Arc::new(Declared::new(new_id(), Entry { durable: true, ..copied })))
         };
-        self.hub.known(wanted).or_else(unclaimed).ok_or_else(|| fault!(NotFound, "no {wanted}"))
+        self.hub.log.known(wanted).or_else(unclaimed).ok_or_else(|| fault!(NotFound, "no {wanted}"))
     }
 
     pub(super) async fn run(&self, virtual_host: &str, method: Method) -> Result<Reply> {
@@ -159,7 +159,7 @@ impl Call<'_> {
     async fn bindings(&self, source: &str, target: &Entry) -> Result<Vec<(Binding, Arc<Declared>)>> {
         let source = self.find(&Kind::Exchange.named(&target.virtual_host, source)).await?;
         let target = self.find(target).await?;
-        let topology = self.hub.topology.read();
+        let topology = self.hub.log.topology();
         let entries = topology.of(target.id, Kind::Binding).filter(|entry| entry.source == source.id);
         Ok(entries.filter_map(|entry| Some((Binding::of(&topology, entry)?, Arc::clone(entry)))).collect())
     }

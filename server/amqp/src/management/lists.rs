@@ -24,9 +24,9 @@ impl Call<'_> {
                 let entry = Entry { exchange_type, durable: true, ..Kind::Exchange.named(host, name) };
                 if name.is_empty() {
                     exchanges.push(Arc::new(Declared::new(new_id(), entry)));
-                } else if self.hub.known(&entry).is_none() && self.sees_exchange(&entry) {
+                } else if self.hub.log.known(&entry).is_none() && self.sees_exchange(&entry) {
                     let exchange = Declared::new(new_id(), entry);
-                    self.hub.topology.read().configure(&exchange);
+                    self.hub.log.topology().configure(&exchange);
                     exchanges.push(Arc::new(exchange));
                 }
             }
@@ -69,7 +69,7 @@ impl Call<'_> {
             key: queue.name.clone(),
             arguments: serde_json::Map::new(),
         });
-        let topology = self.hub.topology.read();
+        let topology = self.hub.log.topology();
         let declared = topology.all(Kind::Binding).filter(|it| ends.contains(&it.source) && ends.contains(&it.target));
         Ok(implicit.chain(declared.filter_map(|entry| Binding::of(&topology, entry))).collect())
     }
@@ -80,13 +80,17 @@ impl Call<'_> {
             self.check_exists(host)?;
             return Ok(vec![host.to_owned()]);
         }
-        let all = virtual_hosts(&self.hub.topology.read());
-        Ok(all.into_values().map(|it| it.virtual_host).filter(|host| self.hub.is_admitted(self.rights, host)).collect())
+        let all = virtual_hosts(&self.hub.log.topology());
+        Ok(all
+            .into_values()
+            .map(|it| it.virtual_host)
+            .filter(|host| self.hub.virtual_hosts.is_admitted(self.rights, host))
+            .collect())
     }
 
     fn visible_exchanges(&self, hosts: &[String]) -> Vec<Arc<Declared>> {
         let hosts: HashSet<_> = hosts.iter().map(|host| names::host(host)).collect();
-        let mut exchanges: Vec<_> = self.hub.topology.read().all(Kind::Exchange).cloned().collect();
+        let mut exchanges: Vec<_> = self.hub.log.topology().all(Kind::Exchange).cloned().collect();
         exchanges.retain(|it| hosts.contains(names::host(&it.virtual_host)) && self.sees_exchange(it));
         exchanges
     }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::{Call, Reply};
 use crate::definitions::objects::{json_of, queue_type};
 use crate::errors::PATIENCE;
-use crate::hub::storage::statistics::Statistics;
+use crate::hub::storage::Statistics;
 use crate::topology::entry::{Declared, Kind, Totals};
 use crate::topology::policy::pattern::Pattern;
 use crate::wire::fault::{Code, Result, ensure, fault};
@@ -61,12 +61,12 @@ impl Call<'_> {
     }
 
     pub(super) fn visible_queues(&self, virtual_host: Option<&str>) -> Vec<Arc<Declared>> {
-        let mut queues: Vec<_> = self.hub.topology.read().created_queues().cloned().collect();
+        let mut queues: Vec<_> = self.hub.log.topology().created_queues().cloned().collect();
         queues.retain(|queue| !queue.has_ended() && virtual_host.is_none_or(|host| queue.is_in(host)));
         let mut admitted = HashMap::new();
         queues.retain(|queue| {
             let host = admitted.entry(queue.virtual_host.clone());
-            *host.or_insert_with_key(|host| self.hub.is_admitted(self.rights, host))
+            *host.or_insert_with_key(|host| self.hub.virtual_hosts.is_admitted(self.rights, host))
                 && self.rights.sees_queue(&self.access, queue)
         });
         queues.sort_by(|a, b| (&a.virtual_host, &a.name).cmp(&(&b.virtual_host, &b.name)));
@@ -90,7 +90,8 @@ impl Call<'_> {
         if queue.exclusive {
             return Ok(object);
         }
-        let Statistics { ready, unacknowledged, consumers, totals, earlier } = self.hub.statistics(queue).await?;
+        let Statistics { ready, unacknowledged, consumers, totals, earlier } =
+            self.hub.storage.statistics(queue).await?;
         let rate = |count: fn(&Totals) -> u64| {
             earlier.filter(|earlier| earlier.at < totals.at).map_or(0.0, |earlier| {
                 count(&totals).saturating_sub(count(&earlier)) as f64 / (totals.at - earlier.at).as_secs_f64()
@@ -101,7 +102,7 @@ impl Call<'_> {
         object["messages_unacknowledged"] = json!(unacknowledged);
         object["consumers"] = json!(consumers);
         // Rates need the earlier totals, which only an entry keeps.
-        if self.hub.known(queue).is_none() {
+        if self.hub.log.known(queue).is_none() {
             return Ok(object);
         }
         object["message_stats"] = json!({

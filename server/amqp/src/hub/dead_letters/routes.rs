@@ -2,20 +2,44 @@
 //!
 //! A policy changes the route at once, but its limits last longer: a native queue gets its configs later, and a message
 //! keeps its time to live. So a message from before the change takes the former route if the present one has no queue.
+//!
+//! Like a binding, a dead-letter exchange is authorized when it is declared, and outlasts its author. Only letters whose
+//! way the declaration has not fixed within the virtual host need the current rights of the queue's owner.
 
+use std::sync::Arc;
+
+use tidelog_broker::access::Access;
+use tidelog_broker::queues::calls::definition::put_queue;
+use tidelog_broker::queues::managed::QueueManager as _;
+use tidelog_proto::api::v1;
 use tidelog_proto::ids::TopicName;
+use tokio::time::timeout;
 
-use crate::hub::Hub;
-use crate::hub::publisher::Targets;
+use crate::errors::PATIENCE;
+use crate::hub::cluster::Cluster;
+use crate::hub::log::TopologyLog;
+use crate::hub::mirrored::UnboundQueues;
+use crate::hub::publisher::router::{Router, Targets};
+use crate::hub::storage::QueueStorage;
+use crate::message::Message;
 use crate::message::barred::BarredKeys;
-use crate::message::{Message, death};
-use crate::topology::arguments::Options;
-use crate::topology::entry::{Declared, Entry, Kind, Route};
+use crate::metrics::Metrics;
+use crate::topology::entry::{Declared, Kind, Route};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, fault};
 
 /// How long after a change a broker that lags behind may still apply the former limits.
-const LAG_MS: i64 = 60_000;
+pub(super) const LAG_MS: i64 = 60_000;
+
+/// Finds the queues that a dead letter may reach.
+pub(crate) struct LetterRouter {
+    cluster: Arc<Cluster>,
+    log: Arc<TopologyLog>,
+    storage: Arc<QueueStorage>,
+    unbound: Arc<UnboundQueues>,
+    router: Arc<Router>,
+    metrics: Arc<Metrics>,
+}
 
 /// Returns why the user of a queue may not write to a topic by a route, if that is so. Also takes the virtual host that
 /// the topic belongs to, if any.
@@ -30,47 +54,23 @@ pub(super) struct Letter {
     pub(super) is_kept: bool,
 }
 
-impl Letter {
-    pub(super) fn new(message: Message, reason: &'static str, routes: impl IntoIterator<Item = Route>) -> Self {
-        let routes: Vec<_> = routes.into_iter().collect();
-        Self { message, reason, is_kept: routes.iter().any(|route| route.keeps_letters), routes }
-    }
-}
-
-impl Hub {
-    /// Checks whether a stored queue has a route for dead letters, or has had one.
-    pub(in crate::hub) fn forwards_letters(&self, queue: &Declared) -> bool {
-        queue.options().next_exchange.is_some() || self.topology.read().mark(queue.id, Kind::Route).is_some()
-    }
-
-    /// Records the route of the options whose limits the native queue has now.
-    pub(in crate::hub) async fn record_route(&self, queue: &Declared, options: &Options) -> Result<()> {
-        let route = Route::of(options).map(Box::new);
-        let last = self.route_mark(queue);
-        if route == last.route {
-            return Ok(());
+impl LetterRouter {
+    pub(in crate::hub) fn new(
+        cluster: &Arc<Cluster>,
+        log: &Arc<TopologyLog>,
+        storage: &Arc<QueueStorage>,
+        unbound: &Arc<UnboundQueues>,
+        router: &Arc<Router>,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            log: Arc::clone(log),
+            storage: Arc::clone(storage),
+            unbound: Arc::clone(unbound),
+            router: Arc::clone(router),
+            metrics: Arc::clone(metrics),
         }
-        // A mistyped exchange must not displace the route that older messages still need.
-        let is_dead_end = last.route.as_ref().is_some_and(|it| {
-            !it.keeps_letters
-                && !it.exchange.is_empty()
-                && self.topology.read().named(Kind::Exchange, &queue.virtual_host, &it.exchange).is_none()
-        });
-        let former_route = last.former_route.filter(|_| is_dead_end).or(last.route);
-        let mark = Entry { target: queue.id, route, former_route, ..Kind::Route.entry() };
-        self.write(vec![(Kind::Route.mark_of(queue.id), Some(mark))]).await
-    }
-
-    /// Returns the routes of a message that a stored queue has received at `published_ms`.
-    pub(super) fn routes_of(&self, queue: &Declared, reason: &str, published_ms: i64) -> Vec<Route> {
-        let mark = self.route_mark(queue);
-        let present = Route::of(&queue.options());
-        let lag_ms = if reason == death::REJECTED { 0 } else { LAG_MS };
-        let former = mark.former_route.filter(|_| published_ms <= mark.time_ms + lag_ms);
-        let earlier = mark.route.into_iter().chain(former).map(|route| *route);
-        let mut routes: Vec<_> = present.into_iter().chain(earlier).collect();
-        routes.dedup();
-        routes
     }
 
     /// Returns the message that a letter becomes, and its queues. Fails if it may not reach one of them.
@@ -81,7 +81,7 @@ impl Hub {
         barred: Barred<'_>,
     ) -> Result<(Message, Targets)> {
         let mut dead = letter.message;
-        dead.record_death(&queue.name, letter.reason, self.now_ms());
+        dead.record_death(&queue.name, letter.reason, self.cluster.now_ms());
         dead.delay_ms = 0;
         // Only a record of another protocol can still have this header.
         dead.set_header("BCC", None);
@@ -92,7 +92,7 @@ impl Hub {
                 message.set_header("CC", None);
                 // Behind a named exchange, another queue may follow this key, which the owner has chosen.
                 let host = queue.virtual_host.as_str();
-                let is_barred = barred(&Route::default(), &self.topic_of_key(host, key), Some(host)).is_some();
+                let is_barred = barred(&Route::default(), &self.storage.topic_of_key(host, key), Some(host)).is_some();
                 message.barred_keys = Some(BarredKeys::of(is_barred.then_some(key.as_str())));
             }
             let mut barred_keys = message.barred_keys.take().unwrap_or_default();
@@ -109,12 +109,48 @@ impl Hub {
                     queue.native
                 ));
             }
-            message.barred_keys = self.has_logins().then_some(barred_keys);
+            message.barred_keys = self.cluster.has_logins().then_some(barred_keys);
             if !targets.is_empty() {
                 return Ok((message, targets));
             }
         }
         Ok((dead, Vec::new()))
+    }
+
+    /// Checks whether the declaration of a queue has authorized the exchange or the queue that gets its letters.
+    pub(super) fn has_fixed_way(&self, queue: &Declared, route: &Route) -> bool {
+        if !route.exchange.is_empty() {
+            return true;
+        }
+        // The letters' own routing keys can name any queue.
+        let Some(name) = &route.key else { return self.outlasts_owner(queue) };
+        // The declaration may have checked the usual name of the target, which belongs to another virtual host.
+        let topology = self.log.topology();
+        let target = topology.named(Kind::Queue, &queue.virtual_host, name);
+        target.is_none_or(|target| target.is_successor || target.usual_name().is_none())
+    }
+
+    /// Checks whether the letters of a queue depend on the rights of another user than the caller.
+    pub(crate) fn depends_on_other_user(&self, access: &Access, queue: &Declared) -> bool {
+        let Some((route, native)) = Route::of(&queue.options()).zip(self.storage.native_of(queue)) else {
+            return false;
+        };
+        let is_other = native
+            .owner
+            .as_ref()
+            .zip(access.identity().user())
+            .is_some_and(|(owner, user)| owner.is_deleted || owner.user != *user);
+        let key = route.key.as_ref().filter(|_| route.exchange.is_empty());
+        let leaves_host = key.is_some_and(|name| self.storage.is_foreign(&queue.virtual_host, name));
+        is_other && (leaves_host || !self.has_fixed_way(queue, &route) || !self.storage.is_self_contained(&native))
+    }
+
+    /// Makes the caller the owner of a queue.
+    pub(crate) async fn take_over(&self, access: &Access, queue: &Declared) -> Result<()> {
+        let owner = access.identity().user().map(ToString::to_string);
+        let request = v1::PutQueueRequest { name: queue.native.to_string(), owner, ..Default::default() };
+        timeout(PATIENCE, Box::pin(put_queue(self.cluster.node(), access, request))).await??;
+        Ok(())
     }
 
     async fn authorized_targets(
@@ -127,7 +163,7 @@ impl Hub {
         // Neither the author of a policy nor a publisher may borrow the rights of the owner.
         let own = &queue.own_options;
         let is_declared = own.next_exchange.as_ref() == Some(&route.exchange) && own.dead_letter_key == route.key;
-        let is_confined = self.has_logins() && (!is_declared || route.is_open());
+        let is_confined = self.cluster.has_logins() && (!is_declared || route.is_open());
         let check = |topic: &TopicName, virtual_host: Option<&str>| {
             let refusal = match virtual_host {
                 None if is_confined => Some(format!(
@@ -138,7 +174,7 @@ impl Hub {
             refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)))
         };
         let host = queue.virtual_host.as_str();
-        let targets = match self.route(host, message, &|target| check(target.topic(), None)).await {
+        let targets = match self.router.route(host, message, &|target| check(target.topic(), None)).await {
             Err(fault) if fault.code == Code::NotFound => {
                 self.metrics.unroutable.inc();
                 Vec::new()
@@ -147,7 +183,7 @@ impl Hub {
         };
         if !route.exchange.is_empty() {
             if targets.is_empty()
-                && let Some(reason) = self.missing_bindings(host)
+                && let Some(reason) = self.unbound.missing_bindings(host)
             {
                 return Err(fault!(ResourceLocked, "a letter has no route, and {reason}"));
             }
@@ -161,11 +197,19 @@ impl Hub {
         Ok(targets)
     }
 
-    /// Returns the mark `Route` of a queue, or else one with the route of its declaration.
-    fn route_mark(&self, queue: &Declared) -> Entry {
-        match self.topology.read().mark(queue.id, Kind::Route) {
-            Some(mark) => Entry::clone(mark),
-            None => Entry { route: Route::of(&queue.own_options).map(Box::new), ..Kind::Route.entry() },
-        }
+    /// Checks whether an open route needs no owner: it comes from a policy, whose author may write to all queues, or its
+    /// owner was allowed the same and is deleted.
+    fn outlasts_owner(&self, queue: &Declared) -> bool {
+        let is_deleted =
+            self.storage.native_of(queue).is_some_and(|it| it.owner.as_ref().is_some_and(|owner| owner.is_deleted));
+        let was_unrestricted = self.log.topology().mark(queue.id, Kind::Sealed).is_some_and(|it| it.is_unrestricted);
+        queue.own_options.next_exchange.is_none() || is_deleted && was_unrestricted
+    }
+}
+
+impl Letter {
+    pub(super) fn new(message: Message, reason: &'static str, routes: impl IntoIterator<Item = Route>) -> Self {
+        let routes: Vec<_> = routes.into_iter().collect();
+        Self { message, reason, is_kept: routes.iter().any(|route| route.keeps_letters), routes }
     }
 }

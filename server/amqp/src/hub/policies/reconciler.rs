@@ -7,18 +7,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::connections::Attempts;
-use tidelog_broker::queues::calls::definition::put_queue;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::metadata::Queue;
 use tokio::time::{sleep, timeout};
 
 use crate::errors::{PATIENCE, Retries, unavailable};
-use crate::hub::Hub;
+use crate::hub::alerts::LetterAlerts;
+use crate::hub::cluster::Cluster;
+use crate::hub::declarations::Declarations;
+use crate::hub::log::TopologyLog;
 use crate::hub::log::agenda::Agenda;
-use crate::hub::storage::{HOLD, QUEUE_CONFIGS, changes};
+use crate::hub::storage::native::{NativeQueues, changes};
+use crate::hub::storage::{HOLD, QUEUE_CONFIGS, QueueStorage};
 use crate::topology::arguments::Options;
-use crate::topology::entry::{Declared, Entry, Kind};
+use crate::topology::entry::{Declared, Entry, Kind, Route};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, ensure};
 
@@ -27,20 +30,47 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The configs that a policy can change.
 const KEYS: [&str; 5] = ["attempts_max", "length_bytes_max", "length_max", "lock_max_ms", "on_overflow"];
 
-impl Hub {
-    pub(in crate::hub) async fn supervise_policies(self: Arc<Self>) {
+/// Gives native queues the configs and the dead-letter topics that their policies ask for.
+pub(crate) struct PolicyReconciler {
+    cluster: Arc<Cluster>,
+    alerts: Arc<LetterAlerts>,
+    log: Arc<TopologyLog>,
+    declarations: Arc<Declarations>,
+    native: Arc<NativeQueues>,
+    storage: Arc<QueueStorage>,
+}
+
+impl PolicyReconciler {
+    pub(in crate::hub) fn new(
+        cluster: &Arc<Cluster>,
+        alerts: &Arc<LetterAlerts>,
+        log: &Arc<TopologyLog>,
+        declarations: &Arc<Declarations>,
+        native: &Arc<NativeQueues>,
+        storage: &Arc<QueueStorage>,
+    ) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            alerts: Arc::clone(alerts),
+            log: Arc::clone(log),
+            declarations: Arc::clone(declarations),
+            native: Arc::clone(native),
+            storage: Arc::clone(storage),
+        }
+    }
+
+    pub(in crate::hub) async fn run(self: Arc<Self>) {
         let failures = Attempts::default();
         let mut agenda = Agenda::new(Kind::Queue);
         loop {
             sleep(INTERVAL).await;
-            let is_used = [Kind::Policy, Kind::Governed, Kind::Route]
-                .into_iter()
-                .any(|kind| self.topology.read().count(kind) > 0);
-            if !is_used || !self.leads_topology() || self.catch_up().await.is_err() {
+            let is_used =
+                [Kind::Policy, Kind::Governed, Kind::Route].into_iter().any(|kind| self.log.topology().count(kind) > 0);
+            if !is_used || !self.log.leads_topology() || self.log.catch_up().await.is_err() {
                 agenda = Agenda::new(Kind::Queue);
                 continue;
             }
-            for queue in self.next_round(&mut agenda) {
+            for queue in self.log.next_round(&mut agenda) {
                 let result = self.enforce_policies(&queue).await;
                 if result.is_err() {
                     agenda.revisit(queue.id, Duration::ZERO);
@@ -59,24 +89,13 @@ impl Hub {
         self.alert(queue, Box::pin(self.enforce_policies(queue)).await)
     }
 
-    fn alert(&self, queue: &Declared, enforced: Result<()>) -> Result<()> {
-        match enforced {
-            Err(fault) if fault.code == Code::PreconditionFailed => {
-                self.report(queue, &format!("its policy cannot be applied: {}", fault.reason()));
-                Ok(())
-            }
-            Err(fault) if fault.code == Code::NotFound => Ok(()),
-            result => result,
-        }
-    }
-
     /// Returns how long a consumer can hold a message. The native queue follows a policy only a moment later.
     pub(crate) fn lock_max(&self, queue: &Declared) -> Option<Duration> {
         let key = "lock_max_ms";
         if self.governed_configs(queue).iter().any(|governed| governed == key) {
             return wanted(&queue.options(), key)?.parse().ok().map(Duration::from_millis);
         }
-        Some(self.native_queue(&queue.native)?.configs.policy().lock_max)
+        Some(self.cluster.native_queue(&queue.native)?.configs.policy().lock_max)
     }
 
     /// Lets a quorum queue deliver urgent messages first. That makes it read ahead, so it starts with the first one.
@@ -86,14 +105,14 @@ impl Hub {
             return Ok(());
         };
         let request = v1::PutQueueRequest { configs: changes(&[("priority", "true")]), ..Default::default() };
-        let altered = self.alter(&native, request).await;
-        if self.is_deleted(queue) { Ok(()) } else { altered }
+        let altered = self.native.alter(&native, request).await;
+        if self.storage.is_deleted(queue) { Ok(()) } else { altered }
     }
 
     pub(super) async fn enforce_policies(&self, queue: &Declared) -> Result<()> {
         // A queue that has lost its expiry must not count as expired when it gets the next.
-        if queue.options().expires_ms.is_none() && self.topology.read().last_use(queue).is_dormant {
-            self.write(vec![Kind::Used.on(queue.id)]).await?;
+        if queue.options().expires_ms.is_none() && self.log.topology().last_use(queue).is_dormant {
+            self.log.write(vec![Kind::Used.on(queue.id)]).await?;
         }
         // A maximum length can make dead letters at once.
         if queue.options().next_exchange.is_some() {
@@ -106,21 +125,22 @@ impl Hub {
         if options == *queue.options() { self.record_route(queue, &options).await } else { Ok(()) }
     }
 
-    async fn enforce_limits(&self, queue: &Declared, native: &Queue) -> Result<()> {
-        let mut governed = self.governed_configs(queue);
-        if governed != self.marked_configs(queue) {
-            let mark = Entry { target: queue.id, configs: governed.clone(), ..Kind::Governed.entry() };
-            self.write(vec![(Kind::Governed.mark_of(queue.id), Some(mark))]).await?;
-        }
-        governed.retain(|key| config(native, key) != wanted(&queue.options(), key).as_deref());
-        if governed.is_empty() {
+    /// Records the route of the options whose limits the native queue has now.
+    pub(super) async fn record_route(&self, queue: &Declared, options: &Options) -> Result<()> {
+        let route = Route::of(options).map(Box::new);
+        let last = self.log.route_mark(queue);
+        if route == last.route {
             return Ok(());
         }
-        // The length of an outdated policy would drop messages.
-        self.catch_up().await?;
-        let change = |key: String| v1::ConfigChange { value: wanted(&queue.options(), &key), key };
-        let configs = governed.into_iter().map(change).collect();
-        self.alter(native, v1::PutQueueRequest { configs, ..Default::default() }).await
+        // A mistyped exchange must not displace the route that older messages still need.
+        let is_dead_end = last.route.as_ref().is_some_and(|it| {
+            !it.keeps_letters
+                && !it.exchange.is_empty()
+                && self.log.topology().named(Kind::Exchange, &queue.virtual_host, &it.exchange).is_none()
+        });
+        let former_route = last.former_route.filter(|_| is_dead_end).or(last.route);
+        let mark = Entry { target: queue.id, route, former_route, ..Kind::Route.entry() };
+        self.log.write(vec![(Kind::Route.mark_of(queue.id), Some(mark))]).await
     }
 
     /// Gives a dead-letter topic to a stored queue that was declared without one. It stays until the queue ends.
@@ -140,21 +160,21 @@ impl Hub {
     pub(super) fn lacks_letters(&self, queue: &Declared) -> bool {
         queue.own_options.next_exchange.is_none()
             && self.governable(queue).is_some()
-            && self.letters_of(queue).is_none()
+            && self.storage.letters_of(queue).is_none()
     }
 
-    /// Checks that no other topic is in the way of [`Hub::attach_letters`]. Changes nothing.
+    /// Checks that no other topic is in the way of [`Self::attach_letters`]. Changes nothing.
     pub(super) fn check_letter_topic(&self, queue: &Declared, is_entrusted: bool) -> Result<()> {
         let name = names::dead_letters(&queue.native);
-        let metadata = self.metadata();
+        let metadata = self.cluster.metadata();
         // With the mark `LetterTopic`, the forwarder would take the letters of that other topic.
-        let current = self.native_of(queue).and_then(|native| metadata.topic(native.dead_letter_topic?));
+        let current = self.storage.native_of(queue).and_then(|native| metadata.topic(native.dead_letter_topic?));
         ensure!(current.is_none_or(|it| it.name == name), PreconditionFailed, "{queue} has another dead-letter topic");
         let Some(topic) = metadata.topic_by_name(&name) else { return Ok(()) };
-        let marked = self.topology.read().mark(queue.id, Kind::LetterTopic).map(|mark| mark.own_topics());
+        let marked = self.log.topology().mark(queue.id, Kind::LetterTopic).map(|mark| mark.own_topics());
         let is_own = match marked {
             Some(ids) if !ids.is_empty() => ids == [topic.id],
-            Some(_) => self.allows_hold(&name),
+            Some(_) => self.cluster.allows_hold(&name),
             // A restored queue brings its topic along.
             None => is_entrusted && current.is_some(),
         };
@@ -164,10 +184,38 @@ impl Hub {
 
     /// Deletes the dead-letter topic that was created for a refused policy, unless another uses it by now.
     pub(super) async fn detach_letters(&self, queue: &Declared) -> Result<()> {
-        let mark = self.topology.read().mark(queue.id, Kind::LetterTopic).cloned();
-        let Some(mark) = mark.filter(|_| !self.forwards_letters(queue)) else { return Ok(()) };
-        self.delete_topics(mark.own_topics()).await?;
-        self.remove(vec![mark.id]).await
+        let mark = self.log.topology().mark(queue.id, Kind::LetterTopic).cloned();
+        let Some(mark) = mark.filter(|_| !self.storage.forwards_letters(queue)) else { return Ok(()) };
+        self.native.delete_topics(mark.own_topics()).await?;
+        self.declarations.remove(vec![mark.id]).await
+    }
+
+    fn alert(&self, queue: &Declared, enforced: Result<()>) -> Result<()> {
+        match enforced {
+            Err(fault) if fault.code == Code::PreconditionFailed => {
+                self.alerts.report(queue, &format!("its policy cannot be applied: {}", fault.reason()));
+                Ok(())
+            }
+            Err(fault) if fault.code == Code::NotFound => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn enforce_limits(&self, queue: &Declared, native: &Queue) -> Result<()> {
+        let mut governed = self.governed_configs(queue);
+        if governed != self.marked_configs(queue) {
+            let mark = Entry { target: queue.id, configs: governed.clone(), ..Kind::Governed.entry() };
+            self.log.write(vec![(Kind::Governed.mark_of(queue.id), Some(mark))]).await?;
+        }
+        governed.retain(|key| config(native, key) != wanted(&queue.options(), key).as_deref());
+        if governed.is_empty() {
+            return Ok(());
+        }
+        // The length of an outdated policy would drop messages.
+        self.log.catch_up().await?;
+        let change = |key: String| v1::ConfigChange { value: wanted(&queue.options(), &key), key };
+        let configs = governed.into_iter().map(change).collect();
+        self.native.alter(native, v1::PutQueueRequest { configs, ..Default::default() }).await
     }
 
     async fn try_attach_letters(&self, queue: &Declared, native: &Queue) -> Result<()> {
@@ -176,37 +224,40 @@ impl Hub {
         if native.dead_letter_topic != Some(topic_id) {
             if self.governable(queue).is_none() {
                 // The deletion of the queue may have missed the new topic.
-                let is_unused = self.native_queue(&name).is_none();
-                return if is_unused { self.delete_topics(vec![topic_id]).await.map(drop) } else { Ok(()) };
+                let is_unused = self.cluster.native_queue(&name).is_none();
+                return if is_unused { self.native.delete_topics(vec![topic_id]).await.map(drop) } else { Ok(()) };
             }
-            self.alter(native, v1::PutQueueRequest { attach_dead_letter_topic: true, ..Default::default() }).await?;
+            self.native
+                .alter(native, v1::PutQueueRequest { attach_dead_letter_topic: true, ..Default::default() })
+                .await?;
         }
-        let letters = self.native_queue(&name).ok_or_else(|| unavailable("the metadata of this broker lags behind"))?;
-        if config(&letters, "on_disk_low").is_none() && self.allows_hold(&name) {
-            self.alter(&letters, v1::PutQueueRequest { configs: changes(&HOLD), ..Default::default() }).await?;
+        let letters =
+            self.cluster.native_queue(&name).ok_or_else(|| unavailable("the metadata of this broker lags behind"))?;
+        if config(&letters, "on_disk_low").is_none() && self.cluster.allows_hold(&name) {
+            self.native.alter(&letters, v1::PutQueueRequest { configs: changes(&HOLD), ..Default::default() }).await?;
         }
         Ok(())
     }
 
     /// Returns the topic for the dead letters of a policy, and creates it if it is missing.
     async fn letter_topic(&self, queue: &Declared, name: &TopicName) -> Result<TopicId> {
-        let existing = || self.metadata().topic_by_name(name).map(|topic| topic.id);
-        let marked = || self.topology.read().mark(queue.id, Kind::LetterTopic).map(|mark| mark.own_topics());
+        let existing = || self.cluster.metadata().topic_by_name(name).map(|topic| topic.id);
+        let marked = || self.log.topology().mark(queue.id, Kind::LetterTopic).map(|mark| mark.own_topics());
         if let Some(topic_id) = existing().filter(|id| marked() == Some(vec![*id])) {
             return Ok(topic_id);
         }
-        self.catch_up().await?;
+        self.log.catch_up().await?;
         self.check_letter_topic(queue, queue.is_entrusted())?;
         if existing().is_none() {
             if marked() != Some(Vec::new()) {
-                self.write(vec![Kind::LetterTopic.on(queue.id)]).await?;
+                self.log.write(vec![Kind::LetterTopic.on(queue.id)]).await?;
             }
-            timeout(PATIENCE, self.create_topics(&self.own_access, &[name])).await??;
+            timeout(PATIENCE, self.native.create_topics(self.cluster.own_access(), &[name])).await??;
         }
         let topic_id = existing().ok_or_else(|| unavailable("the metadata of this broker lags behind"))?;
         self.check_letter_topic(queue, queue.is_entrusted())?;
         let mark = Entry { target: queue.id, topic_ids: topic_id.get().to_vec(), ..Kind::LetterTopic.entry() };
-        self.write(vec![(Kind::LetterTopic.mark_of(queue.id), Some(mark))]).await?;
+        self.log.write(vec![(Kind::LetterTopic.mark_of(queue.id), Some(mark))]).await?;
         Ok(topic_id)
     }
 
@@ -219,25 +270,13 @@ impl Hub {
     }
 
     fn marked_configs(&self, queue: &Declared) -> Vec<String> {
-        self.topology.read().mark(queue.id, Kind::Governed).map_or_default(|mark| mark.configs.clone())
+        self.log.topology().mark(queue.id, Kind::Governed).map_or_default(|mark| mark.configs.clone())
     }
 
     /// Returns the native queue of a queue that has a topic of its own or is entrusted, and has not ended.
     fn governable(&self, queue: &Declared) -> Option<Arc<Queue>> {
-        let native = self.native_of(queue).filter(|_| !queue.has_ended())?;
-        (queue.is_entrusted() || self.own_topics(queue).contains(&native.topic_id)).then_some(native)
-    }
-
-    async fn alter(&self, native: &Queue, request: v1::PutQueueRequest) -> Result<()> {
-        let request = v1::PutQueueRequest { name: native.name.to_string(), ..request };
-        let retries = Retries::new();
-        loop {
-            self.check_exists(native)?;
-            match timeout(PATIENCE, Box::pin(put_queue(self.node(), &self.own_access, request.clone()))).await? {
-                Ok(_) => return Ok(()),
-                Err(error) => retries.after(error.into()).await?,
-            }
-        }
+        let native = self.storage.native_of(queue).filter(|_| !queue.has_ended())?;
+        (queue.is_entrusted() || self.storage.own_topics(queue).contains(&native.topic_id)).then_some(native)
     }
 }
 

@@ -4,6 +4,7 @@
 //! share a few transactional ids.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -13,8 +14,9 @@ use tidelog_link::OwnTransactionalProducer;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::hub::publisher::{Destination, is_closing, record_headers};
-use crate::hub::{Hub, PRODUCER};
+use super::copy::{Destination, is_closing, missed, record_headers};
+use crate::hub::cluster::{Cluster, PRODUCER};
+use crate::hub::storage::QueueStorage;
 use crate::message::Message;
 use crate::topology::entry::Declared;
 use crate::wire::fault::{Fault, Result, ensure, fault};
@@ -30,30 +32,36 @@ const DELETION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) const NO_EFFECT: &str = "the transaction has no effect";
 
-/// The number of a transactional id, and its producer once that is started.
-type Slot = (usize, Option<OwnTransactionalProducer>);
-
-pub(in crate::hub) struct Pool {
+/// Lends the transactional ids of this broker to one commit at a time.
+pub(crate) struct Transactions {
+    cluster: Arc<Cluster>,
+    storage: Arc<QueueStorage>,
+    /// One permit for each free slot.
     turns: Semaphore,
     free: Mutex<Vec<Slot>>,
 }
 
-impl Default for Pool {
-    fn default() -> Self {
-        let free = (0..IDS).rev().map(|number| (number, None)).collect();
-        Self { turns: Semaphore::new(IDS), free: Mutex::new(free) }
-    }
-}
+/// The number of a transactional id, and its producer once that is started.
+type Slot = (usize, Option<OwnTransactionalProducer>);
 
-impl Hub {
+impl Transactions {
+    pub(in crate::hub) fn new(cluster: &Arc<Cluster>, storage: &Arc<QueueStorage>) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            storage: Arc::clone(storage),
+            turns: Semaphore::new(IDS),
+            free: Mutex::new((0..IDS).rev().map(|number| (number, None)).collect()),
+        }
+    }
+
     /// Stores the copies for stored queues, and accepts the jobs of each member: all of it, or nothing.
     pub(crate) async fn commit(&self, messages: &[(Message, Vec<Destination>)], jobs: Vec<Vec<Job>>) -> Result<()> {
-        let _turn = self.transactions.turns.acquire().await;
+        let _turn = self.turns.acquire().await;
         // The future is dropped only when the listener stops.
-        let mut slot = self.transactions.free.lock().pop().ok_or_else(|| fault!(Unavailable, "the broker stops"))?;
+        let mut slot = self.free.lock().pop().ok_or_else(|| fault!(Unavailable, "the broker stops"))?;
         let committed = self.transact(&mut slot, messages, jobs).await;
         slot.1.take_if(|_| committed.is_err());
-        self.transactions.free.lock().push(slot);
+        self.free.lock().push(slot);
         committed
     }
 
@@ -66,9 +74,9 @@ impl Hub {
         let producer = match started {
             Some(producer) => producer,
             None => {
-                let id = format!("__amqp-{}-{number}", self.me());
-                let timeout = TIMEOUT.min(self.node().config.transaction_timeout_max);
-                started.insert(self.client.transactional_producer(PRODUCER, id, timeout).await?)
+                let id = format!("__amqp-{}-{number}", self.cluster.me());
+                let timeout = TIMEOUT.min(self.cluster.node().config.transaction_timeout_max);
+                started.insert(self.cluster.client().transactional_producer(PRODUCER, id, timeout).await?)
             }
         };
         let transaction = producer.begin().await?;
@@ -79,13 +87,13 @@ impl Hub {
                 let Some(permit) = to.permit_to_store() else { continue };
                 let queue = &to.queue;
                 ensure!(!is_closing(queue), PreconditionFailed, "{NO_EFFECT}: {queue} is being deleted");
-                if self.is_deleted(queue) {
-                    self.missed(queue);
+                if self.storage.is_deleted(queue) {
+                    missed(&self.cluster, queue);
                     continue;
                 }
-                let headers = record_headers(queue, message, self.node().clock());
+                let headers = record_headers(queue, message, self.cluster.node().clock());
                 let headers = headers.borrowed();
-                let record = message.record(&headers, self.now_ms());
+                let record = message.record(&headers, self.cluster.now_ms());
                 deliveries.push(transaction.send_routed(permit, queue.topic(), record).await?);
                 queues.push(queue.as_ref());
             }
@@ -107,7 +115,7 @@ impl Hub {
             let outcome = timeout(DELETION_CHECK_INTERVAL, &mut stored).await.ok();
             for queue in queues {
                 // The producer would wait for a deleted topic until its timeout.
-                let is_stuck = outcome.is_none() && self.has_lost_topic(queue);
+                let is_stuck = outcome.is_none() && self.storage.has_lost_topic(queue);
                 ensure!(!is_closing(queue) && !is_stuck, PreconditionFailed, "{NO_EFFECT}: {queue} is being deleted");
             }
             if let Some(outcome) = outcome {

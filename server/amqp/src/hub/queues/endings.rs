@@ -4,6 +4,7 @@
 //! or have expired by then are forwarded. A client waits only briefly for that; the sweep continues without a limit, also
 //! after a restart.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::access::permission::DeleteGroup;
@@ -13,9 +14,12 @@ use tidelog_broker::queues::share::handover;
 use tidelog_broker::removal::Removal;
 use tokio::time::timeout;
 
-use crate::hub::Hub;
-use crate::hub::storage::backlog::pause;
-use crate::hub::storage::{CALL_TIMEOUT, unsettled};
+use crate::hub::cluster::{CALL_TIMEOUT, Cluster, pause};
+use crate::hub::declarations::Declarations;
+use crate::hub::log::TopologyLog;
+use crate::hub::storage::QueueStorage;
+use crate::hub::storage::backlog::Backlog;
+use crate::hub::storage::native::{NativeQueues, unsettled};
 use crate::topology::Topology;
 use crate::topology::entry::{Declared, Entry, Kind};
 use crate::wire::fault::{Result, ensure, fault};
@@ -23,7 +27,35 @@ use crate::wire::fault::{Result, ensure, fault};
 /// How long after the end of a queue its deletion, and a declaration of its name, wait for its letters.
 const CLIENT_WAIT: Duration = Duration::from_secs(5);
 
-impl Hub {
+/// Takes a queue through the steps of its deletion. Any broker can repeat each step.
+pub(crate) struct QueueDeleter {
+    cluster: Arc<Cluster>,
+    log: Arc<TopologyLog>,
+    declarations: Arc<Declarations>,
+    native: Arc<NativeQueues>,
+    storage: Arc<QueueStorage>,
+    backlog: Arc<Backlog>,
+}
+
+impl QueueDeleter {
+    pub(in crate::hub) fn new(
+        cluster: &Arc<Cluster>,
+        log: &Arc<TopologyLog>,
+        declarations: &Arc<Declarations>,
+        native: &Arc<NativeQueues>,
+        storage: &Arc<QueueStorage>,
+        backlog: &Arc<Backlog>,
+    ) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            log: Arc::clone(log),
+            declarations: Arc::clone(declarations),
+            native: Arc::clone(native),
+            storage: Arc::clone(storage),
+            backlog: Arc::clone(backlog),
+        }
+    }
+
     /// Deletes a queue for a client, and returns the number of its ready and delayed messages.
     pub(crate) async fn delete_checked(
         &self,
@@ -33,7 +65,7 @@ impl Hub {
         if_empty: bool,
     ) -> Result<u64> {
         let check = async || {
-            let counts = self.all_counts(queue).await?;
+            let counts = self.storage.all_counts(queue).await?;
             let messages = counts.ready + counts.delayed;
             ensure!(!if_unused || counts.consumers == 0, PreconditionFailed, "{queue} in use");
             ensure!(!if_empty || messages == 0, PreconditionFailed, "{queue} not empty");
@@ -41,18 +73,20 @@ impl Hub {
         };
         let messages = check().await?;
         if queue.exclusive {
-            return self.remove(vec![queue.id]).await.map(|()| messages);
+            return self.declarations.remove(vec![queue.id]).await.map(|()| messages);
         }
-        let unshared = Box::pin(handover::before_deletion(self.node(), &self.own_access, queue.native.as_str())).await;
+        let unshared =
+            Box::pin(handover::before_deletion(self.cluster.node(), self.cluster.own_access(), queue.native.as_str()))
+                .await;
         unshared.map_err(|error| fault!(PreconditionFailed, "{}", error.message))?;
         if if_empty {
             // A publish is either confirmed before the mark, and counted now, or not confirmed.
-            self.write(vec![Kind::Closing.on(queue.id)]).await?;
+            self.log.write(vec![Kind::Closing.on(queue.id)]).await?;
             if let Err(fault) = check().await {
-                return self.remove(vec![Kind::Closing.mark_of(queue.id)]).await.and(Err(fault));
+                return self.declarations.remove(vec![Kind::Closing.mark_of(queue.id)]).await.and(Err(fault));
             }
         }
-        self.write(vec![Kind::Deleting.on(queue.id)]).await?;
+        self.log.write(vec![Kind::Deleting.on(queue.id)]).await?;
         self.await_deletion(queue).await.map(|_| messages)
     }
 
@@ -69,30 +103,30 @@ impl Hub {
         let grace_ms = queue.options().ttl_ms.filter(is_outlived).unwrap_or(0);
         let mark = Entry { target: queue.id, grace_ms, ..Kind::Deleting.entry() };
         let may_end = |topology: &Topology| !queue.has_ended() && is_unused(topology);
-        let has_ended = self.write_if(&may_end, (Kind::Deleting.mark_of(queue.id), Some(mark))).await?;
-        self.count(reason, has_ended.into());
-        if has_ended && !self.forwards_letters(queue) { self.finish_deletion(queue).await } else { Ok(()) }
+        let has_ended = self.log.write_if(&may_end, (Kind::Deleting.mark_of(queue.id), Some(mark))).await?;
+        self.cluster.count(reason, has_ended.into());
+        if has_ended && !self.storage.forwards_letters(queue) { self.finish_deletion(queue).await } else { Ok(()) }
     }
 
     /// Ends a queue that another protocol has deleted. If that has left its dead letters, they are still forwarded.
     pub(in crate::hub) async fn end_stale(&self, queue: &Declared) -> Result<()> {
-        if self.letters_of(queue).is_some() {
-            self.write(vec![Kind::Deleting.on(queue.id)]).await
+        if self.storage.letters_of(queue).is_some() {
+            self.log.write(vec![Kind::Deleting.on(queue.id)]).await
         } else {
-            self.remove(vec![queue.id]).await
+            self.declarations.remove(vec![queue.id]).await
         }
     }
 
     /// Waits until a queue that has ended is deleted. Returns `false` if its letters take longer than a client waits.
-    pub(in crate::hub) async fn await_deletion(&self, queue: &Declared) -> Result<bool> {
-        if !self.forwards_letters(queue) {
+    pub(super) async fn await_deletion(&self, queue: &Declared) -> Result<bool> {
+        if !self.storage.forwards_letters(queue) {
             return self.finish_deletion(queue).await.map(|()| true);
         }
         // Only the sweep drains a queue. The calls name it, so those of a second task could reach its successor.
         loop {
-            let ended_at = self.topology.read().mark(queue.id, Kind::Deleting).map(|mark| mark.read_at);
+            let ended_at = self.log.topology().mark(queue.id, Kind::Deleting).map(|mark| mark.read_at);
             match ended_at {
-                None => return self.catch_up().await.map(|()| true),
+                None => return self.log.catch_up().await.map(|()| true),
                 Some(at) if at.elapsed() >= CLIENT_WAIT => return Ok(false),
                 Some(at) => pause(at).await,
             }
@@ -101,51 +135,48 @@ impl Hub {
 
     /// Deletes the topic of an ended queue whose letters all wait in their own topic, for an exchange that does not
     /// exist. Returns whether only that topic is left, which a successor can take over.
-    pub(in crate::hub) async fn vacate(&self, queue: &Declared) -> Result<bool> {
+    pub(super) async fn vacate(&self, queue: &Declared) -> Result<bool> {
         let exchange = queue.own_options.next_exchange.clone().filter(|name| !name.is_empty());
         let Some(name) = exchange.filter(|_| queue.options().keeps_letters) else { return Ok(false) };
         let exchange = Entry { virtual_host: queue.virtual_host.clone(), name, ..Kind::Exchange.entry() };
-        let Some(mark) = self.topology.read().mark(queue.id, Kind::Deleting).cloned() else { return Ok(false) };
-        if self.find_exchange(&exchange).await?.is_some() || !self.has_letters(queue).await? {
+        let Some(mark) = self.log.topology().mark(queue.id, Kind::Deleting).cloned() else { return Ok(false) };
+        if self.declarations.find_exchange(&exchange).await?.is_some() || !self.backlog.has_letters(queue).await? {
             return Ok(false);
         }
-        let Some(native) = self.native_of(queue) else { return Ok(!self.has_topic(&queue.native)) };
-        let is_shared = self.metadata().queues().any(|other| {
+        let Some(native) = self.storage.native_of(queue) else { return Ok(!self.cluster.has_topic(&queue.native)) };
+        let is_shared = self.cluster.metadata().queues().any(|other| {
             other.number != native.number
                 && (other.topic_id == native.topic_id || other.dead_letter_topic == Some(native.topic_id))
         });
-        if is_shared || !self.is_self_contained(&native) || self.owes_letters(queue, &native, &mark).await? {
+        if is_shared
+            || !self.storage.is_self_contained(&native)
+            || self.backlog.owes_letters(queue, &native, &mark).await?
+        {
             return Ok(false);
         }
-        let left = self.describe(&native).await?.partitions.iter().map(unsettled).sum();
-        if self.delete_topics(vec![native.topic_id]).await? {
-            self.count(Removal::AmqpQueueDeleted, left);
+        let left = self.native.describe(&native).await?.partitions.iter().map(unsettled).sum();
+        if self.native.delete_topics(vec![native.topic_id]).await? {
+            self.cluster.count(Removal::AmqpQueueDeleted, left);
         }
         Ok(true)
     }
 
     /// Checks whether the dead-letter topic of a new queue was created for its predecessor.
     pub(crate) fn inherits_letters(&self, wanted: &Entry) -> bool {
-        self.holder(Kind::Queue, wanted.native().as_str()).is_some_and(|holder| {
-            holder.has_ended() && holder.is_named_like(wanted) && self.letters_of(&holder).is_some()
+        self.log.holder(Kind::Queue, wanted.native().as_str()).is_some_and(|holder| {
+            holder.has_ended() && holder.is_named_like(wanted) && self.storage.letters_of(&holder).is_some()
         })
-    }
-
-    async fn await_removal(&self, mark: &Declared) {
-        while self.topology.read().get(mark.id).is_some() {
-            pause(mark.read_at).await;
-        }
     }
 
     /// Deletes a queue that has ended, however long its letters take.
     pub(in crate::hub) async fn finish_deletion(&self, queue: &Declared) -> Result<()> {
-        let Some(mark) = self.topology.read().mark(queue.id, Kind::Deleting).cloned() else { return Ok(()) };
-        if self.forwards_letters(queue) {
+        let Some(mark) = self.log.topology().mark(queue.id, Kind::Deleting).cloned() else { return Ok(()) };
+        if self.storage.forwards_letters(queue) {
             // Exchanges with `auto-delete` do not wait for the letters.
-            let bindings = self.topology.read().of(queue.id, Kind::Binding).map(|binding| binding.id).collect();
-            self.remove(bindings).await?;
+            let bindings = self.log.topology().of(queue.id, Kind::Binding).map(|binding| binding.id).collect();
+            self.declarations.remove(bindings).await?;
             tokio::select! {
-                drained = self.drain(queue, &mark) => drained?,
+                drained = self.backlog.drain(queue, &mark) => drained?,
                 // A successor has taken the letters over.
                 () = self.await_removal(&mark) => return Ok(()),
             }
@@ -153,19 +184,25 @@ impl Hub {
         self.delete_drained(queue).await
     }
 
+    async fn await_removal(&self, mark: &Declared) {
+        while self.log.topology().get(mark.id).is_some() {
+            pause(mark.read_at).await;
+        }
+    }
+
     async fn delete_drained(&self, queue: &Declared) -> Result<()> {
         let mut left = 0;
         // A queue without a leader can be deleted too.
-        if let Some(native) = self.native_of(queue)
-            && let Ok(Ok(described)) = timeout(CALL_TIMEOUT, self.describe(&native)).await
+        if let Some(native) = self.storage.native_of(queue)
+            && let Ok(Ok(described)) = timeout(CALL_TIMEOUT, self.native.describe(&native)).await
         {
             left = described.partitions.iter().map(unsettled).sum();
         }
-        if self.delete_storage(queue).await? {
-            self.count(Removal::AmqpQueueDeleted, left);
+        if self.storage.delete_storage(queue).await? {
+            self.cluster.count(Removal::AmqpQueueDeleted, left);
         }
         // The mark now names metadata without the queue, so no broker adopts the queue from older metadata.
-        self.write(vec![Kind::Deleting.on(queue.id)]).await?;
-        self.remove(vec![queue.id]).await
+        self.log.write(vec![Kind::Deleting.on(queue.id)]).await?;
+        self.declarations.remove(vec![queue.id]).await
     }
 }

@@ -1,0 +1,181 @@
+//! Ends stored queues that are no longer used, and finishes the deletion of ended ones.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tidelog_broker::removal::Removal;
+use tidelog_raft::metadata::Queue;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::hub::alerts::LetterAlerts;
+use crate::hub::cluster::Cluster;
+use crate::hub::log::TopologyLog;
+use crate::hub::log::agenda::Agenda;
+use crate::hub::queues::endings::QueueDeleter;
+use crate::hub::storage::native::{NativeQueues, unsettled};
+use crate::hub::storage::{Phase, QueueStorage};
+use crate::topology::Topology;
+use crate::topology::entry::{Declared, Entry, Id, Kind};
+use crate::wire::fault::Result;
+
+/// A deletion that takes longer raises an alert.
+const SLOW_DELETION: Duration = Duration::from_secs(300);
+
+/// Runs on the leader of `__amqp`, which sees every use of a queue.
+pub(in crate::hub) struct QueueExpiry {
+    cluster: Arc<Cluster>,
+    alerts: Arc<LetterAlerts>,
+    log: Arc<TopologyLog>,
+    native: Arc<NativeQueues>,
+    storage: Arc<QueueStorage>,
+    deleter: Arc<QueueDeleter>,
+}
+
+/// The time for which this broker has led `__amqp` without a gap, and so would have seen every use of a queue.
+#[derive(Clone, Copy)]
+pub(in crate::hub) struct Watched {
+    pub(super) since: Instant,
+    pub(super) until: Instant,
+}
+
+impl QueueExpiry {
+    pub(in crate::hub) fn new(
+        cluster: &Arc<Cluster>,
+        alerts: &Arc<LetterAlerts>,
+        log: &Arc<TopologyLog>,
+        native: &Arc<NativeQueues>,
+        storage: &Arc<QueueStorage>,
+        deleter: &Arc<QueueDeleter>,
+    ) -> Self {
+        Self {
+            cluster: Arc::clone(cluster),
+            alerts: Arc::clone(alerts),
+            log: Arc::clone(log),
+            native: Arc::clone(native),
+            storage: Arc::clone(storage),
+            deleter: Arc::clone(deleter),
+        }
+    }
+
+    /// Ends unused queues and deletes ended ones, each on its own, so that a slow one delays no other.
+    pub(in crate::hub) async fn run(self, mut changes: watch::Receiver<Option<Watched>>) {
+        let expiry = &self;
+        let mut running = HashSet::new();
+        let mut agenda = Agenda::new(Kind::Queue);
+        let mut endings = FuturesUnordered::<BoxFuture<'_, Id>>::new();
+        loop {
+            tokio::select! {
+                Some(id) = endings.next() => {
+                    running.remove(&id);
+                    continue;
+                }
+                _ = changes.changed() => {}
+                () = self.log.queue_ended() => {}
+            }
+            let Some(watched) = changes.borrow().filter(|_| self.log.leads_topology()) else {
+                running.clear();
+                endings.clear();
+                agenda = Agenda::new(Kind::Queue);
+                continue;
+            };
+            for queue in self.log.next_round(&mut agenda) {
+                let topology = self.log.topology();
+                if let Some(wait) = time_to_end(&topology, &queue, watched) {
+                    agenda.revisit(queue.id, wait);
+                }
+                if topology.mark(queue.id, Kind::Deleting).is_some_and(|mark| mark.read_at.elapsed() > SLOW_DELETION) {
+                    self.alerts.report(&queue, "the queue is deleted, and keeps its topics until they are forwarded");
+                }
+                let may_end = queue.has_ended()
+                    || topology.is_abandoned(queue.id)
+                    || self.has_expired(&topology, &queue, watched);
+                if may_end && running.insert(queue.id) {
+                    endings.push(Box::pin(async move {
+                        if let Err(fault) = expiry.end_unused(&queue, watched).await {
+                            tracing::warn!(
+                                queue = queue.name,
+                                error = fault.text,
+                                "failed to delete an AMQP queue, will retry"
+                            );
+                        }
+                        queue.id
+                    }));
+                }
+            }
+        }
+    }
+
+    async fn end_unused(&self, queue: &Declared, watched: Watched) -> Result<()> {
+        if let Phase::Ready(native) = self.storage.phase(queue) {
+            // A dormant queue may have missed messages, so only a client revives it.
+            let is_dormant = self.log.topology().is_dormant(queue);
+            if self.log.topology().is_abandoned(queue.id) {
+                self.deleter
+                    .delete_if(queue, Removal::AmqpQueueAbandoned, &|topology| topology.is_abandoned(queue.id))
+                    .await?;
+            } else if !is_dormant && self.native.has_delayed(&native).await? {
+                let mark = Entry { target: queue.id, has_delayed: true, ..Kind::Used.entry() };
+                self.log.write(vec![(Kind::Used.mark_of(queue.id), Some(mark))]).await?;
+            } else if self.log.topology().last_use(queue).has_delayed {
+                // The last delayed message may have become due just now.
+                self.log.write(vec![Kind::Used.on(queue.id)]).await?;
+            } else if !is_dormant && self.has_native_use(queue).await? {
+                tracing::debug!(%queue, "a native member postpones the expiry");
+                self.log.write(vec![Kind::Used.on(queue.id)]).await?;
+            } else if !self.postpone_end(queue, &native, watched).await? {
+                self.deleter
+                    .delete_if(queue, Removal::AmqpQueueExpired, &|topology| self.has_expired(topology, queue, watched))
+                    .await?;
+            }
+        }
+        self.deleter.finish_deletion(queue).await
+    }
+
+    /// Checks whether a queue that expires by a policy has a member. Its programs have not asked for that end.
+    async fn has_native_use(&self, queue: &Declared) -> Result<bool> {
+        let is_by_policy = queue.options().expires_ms != queue.own_options.expires_ms;
+        Ok(is_by_policy && self.storage.all_counts(queue).await?.consumers > 0)
+    }
+
+    /// Keeps an expired delay queue dormant until its messages are settled, because an ended one would block its native
+    /// name for that long. Returns `false` if the queue can end.
+    async fn postpone_end(&self, queue: &Declared, native: &Queue, watched: Watched) -> Result<bool> {
+        let options = queue.options();
+        if options.next_exchange.is_none() || options.ttl_ms.is_none_or(|ms| Some(ms) > options.expires_ms) {
+            return Ok(false);
+        }
+        if self.log.topology().mark(queue.id, Kind::Used).is_some_and(|mark| mark.is_dormant) {
+            return Ok(self.native.describe(native).await?.partitions.iter().any(|it| unsettled(it) > 0));
+        }
+        let mark = Entry { target: queue.id, is_dormant: true, ..Kind::Used.entry() };
+        let has_expired = |topology: &Topology| self.has_expired(topology, queue, watched);
+        self.log.write_if(&has_expired, (Kind::Used.mark_of(queue.id), Some(mark))).await.map(|_| true)
+    }
+
+    fn has_expired(&self, topology: &Topology, queue: &Declared, watched: Watched) -> bool {
+        // A use in the first quarter of `x-expires` is not recorded.
+        let Some(ms) = queue.options().expires_ms.map(|ms| ms + ms / 4) else { return false };
+        if topology.is_dormant(queue) {
+            return true;
+        }
+        !topology.is_in_use(queue.id)
+            && watched.until - watched.since > Duration::from_millis(ms.unsigned_abs())
+            && watched.until - *queue.expires_since.lock() > Duration::from_millis(ms.unsigned_abs())
+            && self.cluster.is_older(topology.last_use(queue), ms, watched.until)
+    }
+}
+
+/// Returns how long a queue lasts at least; `None` if it ends only after a new mark or policy.
+fn time_to_end(topology: &Topology, queue: &Declared, watched: Watched) -> Option<Duration> {
+    if queue.has_ended() || topology.is_dormant(queue) || topology.mark(queue.id, Kind::Attached).is_some() {
+        return Some(Duration::ZERO);
+    }
+    let ms = queue.options().expires_ms?.unsigned_abs();
+    let unused_since = topology.last_use(queue).read_at.max(watched.since).max(*queue.expires_since.lock());
+    Some(Duration::from_millis(ms + ms / 4).saturating_sub(unused_since.elapsed()))
+}

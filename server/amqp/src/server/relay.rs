@@ -1,0 +1,34 @@
+//! Serves the calls of the AMQP listeners of other brokers.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use tidelog_proto::api::peer::amqp_server::Amqp;
+use tidelog_proto::api::peer::{RelayRequest, RelayResponse};
+use tonic::{Request, Response, Status};
+
+use crate::hub::Hub;
+
+/// The gRPC service `tidelog.peer.v1.Amqp`. The hub starts when the cluster first uses AMQP.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
+
+#[tonic::async_trait]
+impl Amqp for RelayService {
+    async fn relay(&self, request: Request<RelayRequest>) -> Result<Response<RelayResponse>, Status> {
+        let request = request.into_inner();
+        if request.request_id == 0 {
+            return Err(Status::invalid_argument("request_id is missing"));
+        }
+        // Without a hub, this broker has no connection and no queue. It reads the topology before its first.
+        let Some(hub) = self.0.get().and_then(Weak::upgrade) else { return Ok(Response::new(Default::default())) };
+        if !request.messages.is_empty() {
+            return Ok(Response::new(hub.relay.receive(request)));
+        }
+        let mut running = hub.cluster.home().running.clone();
+        tokio::select! {
+            read = hub.log.read_to(request.topology_end) => read.map_err(|fault| Status::unavailable(fault.text))?,
+            _ = running.changed() => {}
+        }
+        Ok(Response::new(RelayResponse::default()))
+    }
+}
