@@ -8,6 +8,7 @@ use crate::definitions::{File, NativeState, Plan, export};
 use crate::message::json::json;
 pub use crate::message::readable::readable_properties;
 use crate::topology::Topology;
+use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Declared, Kind, key_of};
 use crate::wire::table::Value;
 pub use crate::{definitions, wire};
@@ -88,14 +89,19 @@ impl Listing {
 
     /// Lists the policies, by virtual host and name.
     pub fn policies(&self) -> Vec<ListedPolicy> {
-        let policies = self.0.all(Kind::Policy).map(|it| ListedPolicy {
-            virtual_host: it.virtual_host.clone(),
-            name: it.name.clone(),
-            is_operator: it.is_operator,
-            pattern: it.pattern.clone(),
-            apply_to: it.apply_to.clone(),
-            priority: it.priority,
-            definition: to_object(&it.arguments).into(),
+        let policies = self.0.all(Kind::Policy).filter_map(|it| {
+            let Decoded::Policy { name, pattern, apply_to, priority, is_operator, definition } = Decoded::of(it) else {
+                return None;
+            };
+            Some(ListedPolicy {
+                virtual_host: it.virtual_host.clone(),
+                name: name.to_owned(),
+                is_operator,
+                pattern: pattern.to_owned(),
+                apply_to: apply_to.to_owned(),
+                priority,
+                definition: to_object(definition).into(),
+            })
         });
         let mut policies: Vec<_> = policies.collect();
         policies.sort_by_cached_key(|it| (it.virtual_host.clone(), it.name.clone()));
@@ -104,15 +110,20 @@ impl Listing {
 
     /// Lists the connections, in the order in which their brokers have listed them.
     pub fn connections(&self) -> Vec<ListedConnection> {
-        let connections = self.0.all(Kind::Connection).map(|it| ListedConnection {
-            virtual_host: it.virtual_host.clone(),
-            id: key_of(it.id),
-            user: Some(it.user.clone()).filter(|user| !user.is_empty()),
-            client: it.name.clone(),
-            address: it.address.clone(),
-            is_encrypted: it.is_encrypted,
-            broker_id: it.broker_id,
-            connected_ms: it.connected_ms,
+        let connections = self.0.all(Kind::Connection).filter_map(|it| {
+            let Decoded::Connection { client, user, address, is_encrypted, connected_ms } = Decoded::of(it) else {
+                return None;
+            };
+            Some(ListedConnection {
+                virtual_host: it.virtual_host.clone(),
+                id: key_of(it.id),
+                user: user.map(str::to_owned),
+                client: client.to_owned(),
+                address: address.to_owned(),
+                is_encrypted,
+                broker_id: it.broker_id,
+                connected_ms,
+            })
         });
         connections.collect()
     }

@@ -6,10 +6,11 @@
 //!   first counts that has not ended. A queue must also be the first with its native name.
 //! - Every other entry names the IDs that it depends on. Without them it is an *orphan*, and has no effect.
 //!
-//! `entry` is the stored form, `arguments` and `names` read declarations, `directory` finds entries by name, `policy`
-//! adds the options of operators, and `routing` finds the queues of a message.
+//! `entry` is the stored form and `decoded` its meaning, `arguments` and `names` read declarations, `directory` finds
+//! entries by name, `policy` adds the options of operators, and `routing` finds the queues of a message.
 
 pub(crate) mod arguments;
+pub(crate) mod decoded;
 mod directory;
 pub(crate) mod entry;
 pub(crate) mod names;
@@ -22,8 +23,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use decoded::Decoded;
 use directory::Directory;
-use entry::{Declared, Entry, Id, Kind};
+use entry::{Declared, Entry, Id, Kind, Route};
 use policy::{Policies, Policy};
 use tidelog_proto::ids::TopicId;
 
@@ -58,6 +60,15 @@ pub(crate) struct Topology {
     counts: [usize; Kind::COUNT],
     /// The newest metadata that the writer of an entry has known.
     pub(crate) metadata_version: u64,
+}
+
+/// The routes that belong to the present and to the former limits of a native queue.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct RecordedRoutes {
+    pub(crate) route: Option<Route>,
+    pub(crate) former: Option<Route>,
+    /// When the first has replaced the second.
+    pub(crate) changed_ms: i64,
 }
 
 impl Topology {
@@ -204,6 +215,32 @@ impl Topology {
         self.get(kind.mark_of(id))
     }
 
+    /// Returns what a mark says.
+    pub(crate) fn decoded_mark(&self, id: Id, kind: Kind) -> Option<Decoded<'_>> {
+        self.mark(id, kind).map(|mark| Decoded::of(mark))
+    }
+
+    /// Returns the number of the native queue; `None` until its creation is complete.
+    pub(crate) fn queue_number(&self, id: Id) -> Option<u32> {
+        let Decoded::Created { queue_number, .. } = self.decoded_mark(id, Kind::Created)? else { return None };
+        Some(queue_number)
+    }
+
+    /// Returns the routes of a queue's dead letters. Until a policy changes it, that is the route of the declaration.
+    pub(crate) fn recorded_routes(&self, queue: &Declared) -> RecordedRoutes {
+        if let Some(mark) = self.mark(queue.id, Kind::Route)
+            && let Decoded::Route { route, former } = Decoded::of(mark)
+        {
+            return RecordedRoutes { route: route.cloned(), former: former.cloned(), changed_ms: mark.time_ms };
+        }
+        RecordedRoutes { route: Route::of(&queue.own_options), ..RecordedRoutes::default() }
+    }
+
+    /// Checks whether the sweep has made a queue dormant, even if a policy has removed its expiry since.
+    pub(crate) fn is_marked_dormant(&self, id: Id) -> bool {
+        matches!(self.decoded_mark(id, Kind::Used), Some(Decoded::Used { is_dormant: true, .. }))
+    }
+
     /// Checks whether an exchange has a binding, or a queue a consumer.
     pub(crate) fn is_in_use(&self, id: Id) -> bool {
         self.listed(id, ROUTES, None).next().or(self.of(id, Kind::Consumer).next()).is_some()
@@ -232,7 +269,7 @@ impl Topology {
 
     /// Checks whether a queue has expired, and only waits for its messages to do so.
     pub(crate) fn is_dormant(&self, queue: &Declared) -> bool {
-        queue.options().expires_ms.is_some() && self.last_use(queue).is_dormant && !self.is_in_use(queue.id)
+        queue.options().expires_ms.is_some() && self.is_marked_dormant(queue.id) && !self.is_in_use(queue.id)
     }
 
     /// Checks whether a stored queue has a dead-letter topic, by its declaration or by a present or former policy.

@@ -16,6 +16,7 @@ use crate::hub::Hub;
 use crate::metrics::Counted;
 use crate::session::outbox::DELIVERIES_BYTES;
 use crate::session::rights::{Rights, access_to};
+use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Declared, Entry, Id, Kind, key_of, new_id};
 use crate::topology::names::REPLY_TO;
 use crate::wire::fault::{Result, ensure, fault};
@@ -82,8 +83,8 @@ impl Channel {
             let items = in_memory.subscribe(id, exclusive, priority)?;
             (Feed::Exclusive(in_memory, Some((id, items))), None)
         } else {
-            let entry =
-                Entry { exclusive, priority: priority.into(), ..self.session.named(Kind::Consumer, tag.clone()) };
+            let entry = Decoded::Consumer { tag: &tag, exclusive, priority: priority.into() }
+                .in_host(&self.session.virtual_host);
             let permits = permits.ok_or_else(|| fault!(NotFound, "no {queue}"))?;
             (
                 self.feed(&permits, &queue, &tag, priority)?,

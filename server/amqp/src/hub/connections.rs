@@ -12,7 +12,8 @@ use super::live::LiveEntries;
 use super::log::TopologyLog;
 use super::virtual_hosts::MayManage;
 use crate::errors::PATIENCE;
-use crate::topology::entry::{Entry, Id, Kind, new_id};
+use crate::topology::decoded::Decoded;
+use crate::topology::entry::{Id, Kind, new_id};
 use crate::wire::fault::{Result, ensure, fault};
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -31,8 +32,8 @@ impl ConnectionList {
 
     /// Closes connections of any broker, and waits until they have ended.
     pub(crate) async fn close_connections(&self, _: &MayManage, ids: &[Id], reason: &str) -> Result<()> {
-        let mark = |target| Entry { target, name: format!("{reason:.200}"), ..Kind::Closing.entry() };
-        let marks = ids.iter().map(|id| (Kind::Closing.mark_of(*id), Some(mark(*id)))).collect();
+        let reason = format!("{reason:.200}");
+        let marks = ids.iter().map(|id| Decoded::Closing { reason: &reason }.on(*id)).collect();
         let brokers: Vec<_> = ids.iter().filter_map(|id| self.log.topology().get(*id).map(|it| it.broker())).collect();
         self.log.write(marks).await?;
         let began = Instant::now();
@@ -57,7 +58,7 @@ impl ConnectionList {
         let reason = "the virtual host is deleted";
         let id = new_id();
         // A broker acts when it reads the mark, so later connections stay. The sweep removes it.
-        self.log.write(vec![(id, Some(Kind::Closing.named(virtual_host, reason)))]).await?;
+        self.log.write(vec![(id, Some(Decoded::Closing { reason }.in_host(virtual_host)))]).await?;
         let listed: Vec<_> = self.log.entries_in(virtual_host, Kind::Connection).iter().map(|it| it.id).collect();
         self.close_connections(permit, &listed, reason).await
     }
@@ -81,7 +82,9 @@ impl ConnectionList {
             self.live.fail_connections(&fault);
         }
         for mark in self.log.lasting(Kind::Closing) {
-            self.live.fail_connection(mark.target, fault!(ConnectionForced, "{}", mark.name));
+            if let Decoded::Closing { reason } = Decoded::of(&mark) {
+                self.live.fail_connection(mark.target, fault!(ConnectionForced, "{reason}"));
+            }
         }
     }
 }

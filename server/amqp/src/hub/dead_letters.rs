@@ -41,6 +41,7 @@ use crate::errors::unavailable;
 use crate::message::record::header;
 use crate::message::{Message, death};
 use crate::session::rights::{on_queue, on_topic};
+use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Declared, Id, Kind, Route};
 use crate::topology::names;
 use crate::wire::fault::{Result, ensure};
@@ -215,7 +216,10 @@ impl DeadLetterForwarder {
         let routes = self.routes_of(queue, reason, record.timestamp_ms);
         let origin = Origin::of(&record, partition, is_inherited);
         let mut letter = Letter::new(Message::of_record(record, &queue.name, FRAME_MAX), reason, routes);
-        let was_held = self.log.topology().mark(queue.id, Kind::Held).is_some_and(|mark| origin.letter.is_before(mark));
+        let was_held = match self.log.topology().decoded_mark(queue.id, Kind::Held) {
+            Some(Decoded::Held { ends }) => origin.letter.is_before(ends),
+            _ => false,
+        };
         letter.is_kept |= is_inherited || was_held;
         letter.message.barred_keys =
             self.cluster.has_logins().then(|| self.writers.barred_keys(queue, &letter.message, &origin));
@@ -224,11 +228,11 @@ impl DeadLetterForwarder {
 
     /// Returns the routes of a message that a stored queue has received at `published_ms`.
     fn routes_of(&self, queue: &Declared, reason: &str, published_ms: i64) -> Vec<Route> {
-        let mark = self.log.route_mark(queue);
+        let mark = self.log.topology().recorded_routes(queue);
         let present = Route::of(&queue.options());
         let lag_ms = if reason == death::REJECTED { 0 } else { LAG_MS };
-        let former = mark.former_route.filter(|_| published_ms <= mark.time_ms + lag_ms);
-        let earlier = mark.route.into_iter().chain(former).map(|route| *route);
+        let former = mark.former.filter(|_| published_ms <= mark.changed_ms + lag_ms);
+        let earlier = mark.route.into_iter().chain(former);
         let mut routes: Vec<_> = present.into_iter().chain(earlier).collect();
         routes.dedup();
         routes

@@ -12,7 +12,8 @@ use super::declarations::Declarations;
 use super::log::TopologyLog;
 use super::mirrored::UnboundQueues;
 use super::virtual_hosts::MayManage;
-use crate::topology::entry::{Declared, Entry, Kind};
+use crate::topology::decoded::Decoded;
+use crate::topology::entry::{Declared, Kind};
 use crate::topology::names;
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -51,7 +52,7 @@ impl Imports {
     ) -> Result<()> {
         self.cluster.check_upgraded("an import")?;
         self.log.catch_up().await?;
-        let mut import = Kind::Import.named(virtual_host, fingerprint);
+        let import = Kind::Import.named(virtual_host, fingerprint);
         let id = import.named_id();
         let mut incomplete = self.log.entries_in(virtual_host, Kind::Import);
         let Some(start) = incomplete.iter().map(|it| it.import_start()).min() else {
@@ -67,7 +68,7 @@ impl Imports {
         ensure!(may_replace, PreconditionFailed, "the import of another file has begun; wait for its end");
         // The new policies can end the hold of a queue before the import ends.
         self.keep_held_letters(virtual_host).await?;
-        import.ends = vec![start];
+        let import = Decoded::Import { fingerprint, replaced_offset: Some(start) }.in_host(virtual_host);
         self.log.write(vec![(id, Some(import))]).await?;
         self.declarations.remove(incomplete.iter().map(|it| it.id).collect()).await
     }
@@ -148,8 +149,7 @@ impl Imports {
             let letters = self.cluster.native_queue(&names::dead_letters(&queue.native));
             let ends = self.cluster.ends_of(letters.map(|letters| letters.topic_id)).await?;
             if ends.iter().any(|end| *end > 0) {
-                let mark = Entry { target: queue.id, ends, ..Kind::Held.entry() };
-                self.log.write(vec![(Kind::Held.mark_of(queue.id), Some(mark))]).await?;
+                self.log.write(vec![Decoded::Held { ends: &ends }.on(queue.id)]).await?;
             }
         }
         Ok(())

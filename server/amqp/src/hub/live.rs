@@ -21,6 +21,7 @@ use crate::metrics::Metrics;
 use crate::session::Session;
 use crate::session::meter::Meter;
 use crate::topology::Topology;
+use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Change, Declared, Entry, Id, Kind, new_id};
 use crate::wire::fault::{Fault, fault};
 
@@ -167,8 +168,9 @@ impl LiveEntries {
 
     /// Closes this broker's connections in the virtual host of a mark.
     pub(super) fn close_in_host(&self, mark: &Entry) {
+        let Decoded::Closing { reason } = Decoded::of(mark) else { return };
         for open in self.connections.lock().values().filter(|open| mark.is_in(&open.session.virtual_host)) {
-            open.session.fail(fault!(ConnectionForced, "{}", mark.name));
+            open.session.fail(fault!(ConnectionForced, "{reason}"));
         }
     }
 
@@ -215,13 +217,15 @@ impl Drop for Lease {
 impl Open {
     fn entry(&self) -> Entry {
         let rights = &self.session.rights;
-        Entry {
-            user: rights.user.as_ref().map_or_default(ToString::to_string),
-            address: rights.origin.address.to_string(),
+        let user = rights.user.as_ref().map(ToString::to_string);
+        let connection = Decoded::Connection {
+            client: &self.session.client_name(),
+            user: user.as_deref(),
+            address: &rights.origin.address.to_string(),
             is_encrypted: rights.origin.is_encrypted,
             connected_ms: self.connected_ms,
-            ..self.session.named(Kind::Connection, self.session.client_name())
-        }
+        };
+        connection.in_host(&self.session.virtual_host)
     }
 }
 

@@ -31,7 +31,7 @@ use super::live::LiveEntries;
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::session::rights::on_topic;
 use crate::topology::Topology;
-use crate::topology::entry::{Change, Declared, Entry, Kind, Route, id_of_key, key_of, new_id};
+use crate::topology::entry::{Change, Declared, Entry, Kind, id_of_key, key_of, new_id};
 use crate::wire::fault::{Result, ensure, fault};
 
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -111,14 +111,6 @@ impl TopologyLog {
     /// Lists the entries of a kind that belong to no connection.
     pub(super) fn lasting(&self, kind: Kind) -> Vec<Arc<Declared>> {
         self.topology.read().all(kind).filter(|entry| !entry.exclusive).cloned().collect()
-    }
-
-    /// Returns the mark `Route` of a queue, or else one with the route of its declaration.
-    pub(super) fn route_mark(&self, queue: &Declared) -> Entry {
-        match self.topology.read().mark(queue.id, Kind::Route) {
-            Some(mark) => Entry::clone(mark),
-            None => Entry { route: Route::of(&queue.own_options).map(Box::new), ..Kind::Route.entry() },
-        }
     }
 
     /// Returns the entries that a background task must look at now.

@@ -24,7 +24,8 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::log::TopologyLog;
 use crate::topology::Topology;
-use crate::topology::entry::{Entry, Kind};
+use crate::topology::decoded::Decoded;
+use crate::topology::entry::Kind;
 use crate::topology::names::{self, GENERATED};
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -155,14 +156,14 @@ impl UnboundQueues {
 
     /// Returns why mirrors still hold a virtual host after an import. With `skips_unbound`, none does any longer.
     pub(super) async fn mark_bound(&self, virtual_host: &str, skips_unbound: bool) -> Result<Vec<String>> {
-        let queue_number = self.cluster.metadata().last_queue().get();
+        let last_queue_number = self.cluster.metadata().last_queue().get();
         let mut marks = Vec::new();
         let mut reasons = Vec::new();
         for (mirror, mut queues) in self.promoted_unbound(virtual_host) {
             // No file can have a generated name.
             queues.retain(|queue| !queue.as_str().contains(GENERATED));
             if skips_unbound || queues.is_empty() {
-                let entry = Entry { queue_number, ..Kind::Bound.named(virtual_host, mirror.as_str()) };
+                let entry = Decoded::Bound { mirror: mirror.as_str(), last_queue_number }.in_host(virtual_host);
                 marks.push((entry.named_id(), Some(entry)));
             } else {
                 let queues = listed(&queues);
@@ -217,7 +218,8 @@ fn promoted_unbound(state: &MetadataState, topology: &Topology, virtual_host: &s
         let holder = topology.holder(Kind::Queue, name);
         let is_skipped = marks.iter().any(|(mark, other)| {
             let is_closer = holder.is_none() && other.len() > prefix.len() && name.starts_with(other);
-            let covers = mark.name == mirror.as_str() && queue.number.get() <= mark.queue_number;
+            let Decoded::Bound { mirror: bound, last_queue_number } = Decoded::of(mark) else { return false };
+            let covers = bound == mirror.as_str() && queue.number.get() <= last_queue_number;
             covers && (is_closer || mark.is_in(virtual_host))
         });
         if !is_skipped && holder.is_none_or(|holder| holder.is_in(virtual_host) && !holder.takes_policies()) {

@@ -23,7 +23,8 @@ use super::policies::reconciler::PolicyReconciler;
 use super::storage::{Phase, QueueStorage};
 use super::writers::FormerWriters;
 use crate::errors::{PATIENCE, Retries, unavailable};
-use crate::topology::entry::{Change, Declared, Entry, Id, Kind, Storage, new_id};
+use crate::topology::decoded::Decoded;
+use crate::topology::entry::{Declared, Entry, Id, Kind, Storage, new_id};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, ensure, fault};
 
@@ -84,7 +85,8 @@ impl Queues {
         unclaimed.storage.get_or_init(|| Storage::new(self.cluster.topic_of(wanted.native()), native.topic_id, false));
         may_claim(&unclaimed)?;
         mirrors.check_not_resting(&name).map_err(|error| fault!(ResourceLocked, "{error}"))?;
-        self.declarations.claim(id, entry, Some(created(id, native.number.get(), Vec::new()))).await?;
+        let created = Decoded::Created { queue_number: native.number.get(), topic_ids: &[] };
+        self.declarations.claim(id, entry, Some(created.on(id))).await?;
         Box::pin(self.find_queue(wanted, may_claim)).await
     }
 
@@ -173,9 +175,10 @@ impl Queues {
         let retries = Retries::new();
         while matches!(self.storage.phase(queue), Phase::Creating) {
             match timeout(PATIENCE, Box::pin(self.storage.create_storage(access, queue))).await? {
-                Ok((number, topics)) => {
+                Ok((queue_number, topic_ids)) => {
+                    let created = Decoded::Created { queue_number, topic_ids: &topic_ids }.on(queue.id);
                     let sealed = self.writers.lacks_seal_mark(queue).then(|| self.writers.seal_mark(queue, vec![0]));
-                    self.log.write(sealed.into_iter().chain([created(queue.id, number, topics)]).collect()).await?;
+                    self.log.write(sealed.into_iter().chain([created]).collect()).await?;
                 }
                 Err(fault) if fault.code == Code::Unavailable => retries.after(fault).await?,
                 Err(fault) => {
@@ -211,8 +214,4 @@ impl Queues {
         let mut successors = topology.successors().filter(|it| !it.is_named_like(wanted));
         successors.find(|it| it.usual_name() == Some(wanted.native())).cloned()
     }
-}
-
-fn created(target: Id, queue_number: u32, topic_ids: Vec<u8>) -> Change {
-    (Kind::Created.mark_of(target), Some(Entry { target, queue_number, topic_ids, ..Kind::Created.entry() }))
 }

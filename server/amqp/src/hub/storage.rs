@@ -104,7 +104,7 @@ impl QueueStorage {
 
     pub(super) fn phase(&self, queue: &Declared) -> Phase {
         let (state, topology) = (self.cluster.metadata(), self.log.topology());
-        match topology.mark(queue.id, Kind::Created).map(|mark| mark.queue_number) {
+        match topology.queue_number(queue.id) {
             _ if topology.mark(queue.id, Kind::Deleting).is_some() => Phase::Deleting,
             None if topology.get(queue.id).is_none() => Phase::Stale,
             None => Phase::Creating,
@@ -118,7 +118,7 @@ impl QueueStorage {
 
     /// Returns the native queue of an entry, also during its deletion.
     pub(super) fn native_of(&self, queue: &Declared) -> Option<Arc<Queue>> {
-        let number = self.log.topology().mark(queue.id, Kind::Created)?.queue_number;
+        let number = self.log.topology().queue_number(queue.id)?;
         self.cluster.native_queue(&queue.native).filter(|native| native.number.get() == number)
     }
 
@@ -196,7 +196,7 @@ impl QueueStorage {
 
     /// Creates the topics and the native queue, or applies the arguments to an existing one. Returns its number, and
     /// the IDs of its own topics.
-    pub(super) async fn create_storage(&self, access: &Access, queue: &Declared) -> Result<(u32, Vec<u8>)> {
+    pub(super) async fn create_storage(&self, access: &Access, queue: &Declared) -> Result<(u32, Vec<[u8; 16]>)> {
         let (existing, letters) = (self.cluster.native_queue(&queue.native), names::dead_letters(&queue.native));
         let lacks_letters = existing.as_ref().is_none_or(|it| it.dead_letter_topic.is_none());
         let wants_letters = queue.own_options.next_exchange.is_some() && lacks_letters;
@@ -242,7 +242,7 @@ impl QueueStorage {
             put_queue(self.cluster.node(), access, request).await?;
         }
         let native = self.cluster.native_queue(&queue.native).ok_or_else(|| fault!(NotFound, "no {queue}"))?;
-        Ok((native.number.get(), own.into_iter().flat_map(TopicId::get).collect()))
+        Ok((native.number.get(), own.into_iter().map(TopicId::get).collect()))
     }
 
     /// Deletes the topics that a failed declaration has created.

@@ -26,6 +26,7 @@ use super::storage::QueueStorage;
 use crate::message::Message;
 use crate::message::barred::BarredKeys;
 use crate::message::record::{PROPERTIES, SEAL, header};
+use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Change, Declared, Entry, Kind, digest};
 use crate::topology::names;
 use crate::topology::writer::Writer;
@@ -87,9 +88,11 @@ impl FormerWriters {
             return listed;
         }
         // A message from before the seals has only the check of the queue's owner, as it had when it was published.
-        let predates_seals = origin.has_properties
-            && queue.own_options.next_exchange.is_some()
-            && self.log.topology().mark(queue.id, Kind::Sealed).is_none_or(|mark| origin.source.is_before(mark));
+        let is_before_seals = match self.log.topology().decoded_mark(queue.id, Kind::Sealed) {
+            Some(Decoded::Sealed { ends, .. }) => origin.source.is_before(ends),
+            _ => true,
+        };
+        let predates_seals = origin.has_properties && queue.own_options.next_exchange.is_some() && is_before_seals;
         let [source, letters] = self.topics_of(queue);
         let mut writers = self.possible_writers(queue, &letters, origin.letter);
         if !predates_seals {
@@ -118,10 +121,7 @@ impl FormerWriters {
         let is_unrestricted = owner.filter(|owner| !owner.is_deleted).is_some_and(|owner| {
             Writer::new(&owner.user, &owner.jwt_roles).is_unrestricted(&self.cluster.security(), &queue.virtual_host)
         });
-        (
-            Kind::Sealed.mark_of(queue.id),
-            Some(Entry { target: queue.id, ends, is_unrestricted, ..Kind::Sealed.entry() }),
-        )
+        Decoded::Sealed { ends: &ends, is_unrestricted }.on(queue.id)
     }
 
     /// Keeps each version of the rules, also while `supervise_writers` waits for the cluster.
@@ -187,16 +187,18 @@ impl FormerWriters {
             self.log
                 .write(self.lacks_seal_mark(entry).then(|| self.seal_mark(entry, ends)).into_iter().collect())
                 .await?;
-        } else if entry.kind() == Kind::FormerWriter && entry.ends.is_empty() {
+        } else if let Decoded::FormerWriter { writer, topic_id, security_version, ends: [] } = Decoded::of(entry) {
             if entry.read_at.elapsed() < LAG {
                 return Ok(false);
             }
-            let ends = self.cluster.ends_of(entry.own_topics().pop()).await?;
+            let ends = self.cluster.ends_of(topic_id).await?;
             if self.log.topology().get(entry.id).is_none_or(|current| current.offset != entry.offset) {
                 return Ok(false);
             }
             let has_records = ends.iter().any(|end| *end > 0);
-            self.log.write(vec![(entry.id, has_records.then(|| Entry { ends, ..Entry::clone(entry) }))]).await?;
+            let completed = Decoded::FormerWriter { writer, topic_id, security_version, ends: &ends };
+            let completed = has_records.then(|| Entry { target: entry.target, ..completed.entry() });
+            self.log.write(vec![(entry.id, completed)]).await?;
         }
         Ok(true)
     }
@@ -235,12 +237,21 @@ impl FormerWriters {
                 {
                     continue;
                 }
-                let writer = has_room.then(|| Box::new(writer.clone()));
-                let topic_ids = topic.id.get().to_vec();
-                let entry = Entry { target: queue.id, writer, topic_ids, ..Kind::FormerWriter.entry() };
-                let id = digest(&entry.encode_to_vec());
-                if self.log.topology().get(id).is_none_or(|known| known.security_version < before.version) {
-                    changes.push((id, Some(Entry { security_version: before.version, ..entry })));
+
+                let entry_at = |security_version| {
+                    let writer = has_room.then_some(writer);
+                    let former =
+                        Decoded::FormerWriter { writer, topic_id: Some(topic.id), security_version, ends: &[] };
+                    Entry { target: queue.id, ..former.entry() }
+                };
+                // The ID leaves the version out, so that a later loss of the same right replaces the entry.
+                let id = digest(&entry_at(0).encode_to_vec());
+                let is_recorded = match self.log.topology().get(id).map(|known| Decoded::of(known)) {
+                    Some(Decoded::FormerWriter { security_version, .. }) => security_version >= before.version,
+                    _ => false,
+                };
+                if !is_recorded {
+                    changes.push((id, Some(entry_at(before.version))));
                 }
             }
         }
@@ -261,9 +272,12 @@ impl FormerWriters {
         }
         let topic_id = self.cluster.metadata().topic_by_name(topic).map(|topic| topic.id);
         for former in self.log.topology().of(queue.id, Kind::FormerWriter) {
-            if topic_id.is_none_or(|id| former.own_topics() == [id]) && place.is_before(former) {
+            if let Decoded::FormerWriter { writer, topic_id: written, ends, .. } = Decoded::of(former)
+                && topic_id.is_none_or(|id| written == Some(id))
+                && place.is_before(ends)
+            {
                 // A writer without a name may write nothing.
-                writers.insert(former.writer.as_deref().cloned().unwrap_or_default());
+                writers.insert(writer.cloned().unwrap_or_default());
             }
         }
         writers
@@ -297,7 +311,8 @@ impl Origin {
 }
 
 impl Place {
-    pub(super) fn is_before(self, entry: &Entry) -> bool {
-        entry.ends.is_empty() || entry.ends.get(self.partition).is_some_and(|end| self.offset < *end)
+    /// Compares with the end of each partition. Ends that are not known yet may lie after any record.
+    pub(super) fn is_before(self, ends: &[u64]) -> bool {
+        ends.is_empty() || ends.get(self.partition).is_some_and(|end| self.offset < *end)
     }
 }

@@ -76,6 +76,7 @@ pub(crate) struct Limit {
     pub(crate) plural: &'static str,
 }
 
+/// The stored form of all kinds. [`Decoded`](super::decoded::Decoded) names the fields that each kind has.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Entry {
     #[prost(enumeration = "Kind", tag = "1")]

@@ -24,6 +24,7 @@ use crate::hub::storage::QueueStorage;
 use crate::message::Message;
 use crate::message::barred::BarredKeys;
 use crate::metrics::Metrics;
+use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Declared, Kind, Route};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, fault};
@@ -202,7 +203,10 @@ impl LetterRouter {
     fn outlasts_owner(&self, queue: &Declared) -> bool {
         let is_deleted =
             self.storage.native_of(queue).is_some_and(|it| it.owner.as_ref().is_some_and(|owner| owner.is_deleted));
-        let was_unrestricted = self.log.topology().mark(queue.id, Kind::Sealed).is_some_and(|it| it.is_unrestricted);
+        let was_unrestricted = matches!(
+            self.log.topology().decoded_mark(queue.id, Kind::Sealed),
+            Some(Decoded::Sealed { is_unrestricted: true, .. })
+        );
         queue.own_options.next_exchange.is_none() || is_deleted && was_unrestricted
     }
 }

@@ -21,7 +21,8 @@ use crate::hub::log::agenda::Agenda;
 use crate::hub::storage::native::{NativeQueues, changes};
 use crate::hub::storage::{HOLD, QUEUE_CONFIGS, QueueStorage};
 use crate::topology::arguments::Options;
-use crate::topology::entry::{Declared, Entry, Kind, Route};
+use crate::topology::decoded::Decoded;
+use crate::topology::entry::{Declared, Kind, Route};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, ensure};
 
@@ -111,7 +112,7 @@ impl PolicyReconciler {
 
     pub(super) async fn enforce_policies(&self, queue: &Declared) -> Result<()> {
         // A queue that has lost its expiry must not count as expired when it gets the next.
-        if queue.options().expires_ms.is_none() && self.log.topology().last_use(queue).is_dormant {
+        if queue.options().expires_ms.is_none() && self.log.topology().is_marked_dormant(queue.id) {
             self.log.write(vec![Kind::Used.on(queue.id)]).await?;
         }
         // A maximum length can make dead letters at once.
@@ -127,8 +128,8 @@ impl PolicyReconciler {
 
     /// Records the route of the options whose limits the native queue has now.
     pub(super) async fn record_route(&self, queue: &Declared, options: &Options) -> Result<()> {
-        let route = Route::of(options).map(Box::new);
-        let last = self.log.route_mark(queue);
+        let route = Route::of(options);
+        let last = self.log.topology().recorded_routes(queue);
         if route == last.route {
             return Ok(());
         }
@@ -138,9 +139,8 @@ impl PolicyReconciler {
                 && !it.exchange.is_empty()
                 && self.log.topology().named(Kind::Exchange, &queue.virtual_host, &it.exchange).is_none()
         });
-        let former_route = last.former_route.filter(|_| is_dead_end).or(last.route);
-        let mark = Entry { target: queue.id, route, former_route, ..Kind::Route.entry() };
-        self.log.write(vec![(Kind::Route.mark_of(queue.id), Some(mark))]).await
+        let former = last.former.filter(|_| is_dead_end).or(last.route);
+        self.log.write(vec![Decoded::Route { route: route.as_ref(), former: former.as_ref() }.on(queue.id)]).await
     }
 
     /// Gives a dead-letter topic to a stored queue that was declared without one. It stays until the queue ends.
@@ -171,9 +171,8 @@ impl PolicyReconciler {
         let current = self.storage.native_of(queue).and_then(|native| metadata.topic(native.dead_letter_topic?));
         ensure!(current.is_none_or(|it| it.name == name), PreconditionFailed, "{queue} has another dead-letter topic");
         let Some(topic) = metadata.topic_by_name(&name) else { return Ok(()) };
-        let marked = self.log.topology().mark(queue.id, Kind::LetterTopic).map(|mark| mark.own_topics());
-        let is_own = match marked {
-            Some(ids) if !ids.is_empty() => ids == [topic.id],
+        let is_own = match self.log.topology().decoded_mark(queue.id, Kind::LetterTopic) {
+            Some(Decoded::LetterTopic { topic_id: Some(marked) }) => marked == topic.id,
             Some(_) => self.cluster.allows_hold(&name),
             // A restored queue brings its topic along.
             None => is_entrusted && current.is_some(),
@@ -204,8 +203,7 @@ impl PolicyReconciler {
     async fn enforce_limits(&self, queue: &Declared, native: &Queue) -> Result<()> {
         let mut governed = self.governed_configs(queue);
         if governed != self.marked_configs(queue) {
-            let mark = Entry { target: queue.id, configs: governed.clone(), ..Kind::Governed.entry() };
-            self.log.write(vec![(Kind::Governed.mark_of(queue.id), Some(mark))]).await?;
+            self.log.write(vec![Decoded::Governed { config_keys: &governed }.on(queue.id)]).await?;
         }
         governed.retain(|key| config(native, key) != wanted(&queue.options(), key).as_deref());
         if governed.is_empty() {
@@ -242,22 +240,23 @@ impl PolicyReconciler {
     /// Returns the topic for the dead letters of a policy, and creates it if it is missing.
     async fn letter_topic(&self, queue: &Declared, name: &TopicName) -> Result<TopicId> {
         let existing = || self.cluster.metadata().topic_by_name(name).map(|topic| topic.id);
-        let marked = || self.log.topology().mark(queue.id, Kind::LetterTopic).map(|mark| mark.own_topics());
-        if let Some(topic_id) = existing().filter(|id| marked() == Some(vec![*id])) {
+        let is_marked = |topic_id| {
+            self.log.topology().decoded_mark(queue.id, Kind::LetterTopic) == Some(Decoded::LetterTopic { topic_id })
+        };
+        if let Some(topic_id) = existing().filter(|id| is_marked(Some(*id))) {
             return Ok(topic_id);
         }
         self.log.catch_up().await?;
         self.check_letter_topic(queue, queue.is_entrusted())?;
         if existing().is_none() {
-            if marked() != Some(Vec::new()) {
+            if !is_marked(None) {
                 self.log.write(vec![Kind::LetterTopic.on(queue.id)]).await?;
             }
             timeout(PATIENCE, self.native.create_topics(self.cluster.own_access(), &[name])).await??;
         }
         let topic_id = existing().ok_or_else(|| unavailable("the metadata of this broker lags behind"))?;
         self.check_letter_topic(queue, queue.is_entrusted())?;
-        let mark = Entry { target: queue.id, topic_ids: topic_id.get().to_vec(), ..Kind::LetterTopic.entry() };
-        self.log.write(vec![(Kind::LetterTopic.mark_of(queue.id), Some(mark))]).await?;
+        self.log.write(vec![Decoded::LetterTopic { topic_id: Some(topic_id) }.on(queue.id)]).await?;
         Ok(topic_id)
     }
 
@@ -270,7 +269,10 @@ impl PolicyReconciler {
     }
 
     fn marked_configs(&self, queue: &Declared) -> Vec<String> {
-        self.log.topology().mark(queue.id, Kind::Governed).map_or_default(|mark| mark.configs.clone())
+        match self.log.topology().decoded_mark(queue.id, Kind::Governed) {
+            Some(Decoded::Governed { config_keys }) => config_keys.to_vec(),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the native queue of a queue that has a topic of its own or is entrusted, and has not ended.

@@ -21,6 +21,7 @@ use crate::hub::storage::QueueStorage;
 use crate::hub::storage::backlog::Backlog;
 use crate::hub::storage::native::{NativeQueues, unsettled};
 use crate::topology::Topology;
+use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Declared, Entry, Kind};
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -101,9 +102,9 @@ impl QueueDeleter {
         let is_outlived =
             |ttl_ms: &i64| reason == Removal::AmqpQueueExpired && Some(*ttl_ms) <= queue.options().expires_ms;
         let grace_ms = queue.options().ttl_ms.filter(is_outlived).unwrap_or(0);
-        let mark = Entry { target: queue.id, grace_ms, ..Kind::Deleting.entry() };
+
         let may_end = |topology: &Topology| !queue.has_ended() && is_unused(topology);
-        let has_ended = self.log.write_if(&may_end, (Kind::Deleting.mark_of(queue.id), Some(mark))).await?;
+        let has_ended = self.log.write_if(&may_end, Decoded::Deleting { grace_ms }.on(queue.id)).await?;
         self.cluster.count(reason, has_ended.into());
         if has_ended && !self.storage.forwards_letters(queue) { self.finish_deletion(queue).await } else { Ok(()) }
     }

@@ -19,6 +19,7 @@ use crate::hub::live::LiveEntries;
 use crate::hub::log::TopologyLog;
 use crate::hub::mirrored::UnboundQueues;
 use crate::message::record::header;
+use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Declared, Kind};
 use crate::wire::fault::{Code, Result, ensure, fault};
 
@@ -58,10 +59,10 @@ impl Backlog {
             let drained = async {
                 self.log.catch_up().await?;
                 // Storage that this broker does not know yet would count as deleted.
-                let number = self.log.topology().mark(queue.id, Kind::Created).map(|mark| mark.queue_number);
+                let number = self.log.topology().queue_number(queue.id);
                 let is_known = number <= Some(self.cluster.metadata().last_queue().get());
                 ensure!(is_known, Unavailable, "the metadata of this broker lags behind");
-                self.await_expiry(queue, mark.time_ms + mark.grace_ms).await?;
+                self.await_expiry(queue, grace_end_ms(mark)).await?;
                 self.await_letters(queue).await
             };
             match drained.await {
@@ -105,7 +106,7 @@ impl Backlog {
 
     /// Checks whether messages that were dead or expired at the `mark` of a queue are not in its dead-letter topic yet.
     pub(in crate::hub) async fn owes_letters(&self, queue: &Declared, native: &Queue, mark: &Declared) -> Result<bool> {
-        let is_due = |record: &v1::Record| expires_ms(record).is_some_and(|at| at <= mark.time_ms + mark.grace_ms);
+        let is_due = |record: &v1::Record| expires_ms(record).is_some_and(|at| at <= grace_end_ms(mark));
         for partition in self.native.confirmed_partitions(native).await? {
             if overflows(queue, native, &partition)
                 || self.native.has_record(native, &partition, &WAITING, &is_due).await?
@@ -193,6 +194,12 @@ fn overflows(queue: &Declared, native: &Queue, partition: &v1::QueuePartition) -
         policy.drops_overflow && (is_pending || policy.length_bytes_max.is_some_and(|max| length.bytes > max))
     };
     ready(partition) > length_max(queue, native) || partition.length.is_some_and(drops_bytes)
+}
+
+/// Returns the time up to which the messages of an ended queue still expire into dead letters.
+fn grace_end_ms(mark: &Declared) -> i64 {
+    let Decoded::Deleting { grace_ms } = Decoded::of(mark) else { return mark.time_ms };
+    mark.time_ms + grace_ms
 }
 
 fn expires_ms(record: &v1::Record) -> Option<i64> {

@@ -20,7 +20,8 @@ use crate::hub::queues::endings::QueueDeleter;
 use crate::hub::storage::native::{NativeQueues, unsettled};
 use crate::hub::storage::{Phase, QueueStorage};
 use crate::topology::Topology;
-use crate::topology::entry::{Declared, Entry, Id, Kind};
+use crate::topology::decoded::Decoded;
+use crate::topology::entry::{Declared, Id, Kind};
 use crate::wire::fault::Result;
 
 /// A deletion that takes longer raises an alert.
@@ -119,9 +120,11 @@ impl QueueExpiry {
                     .delete_if(queue, Removal::AmqpQueueAbandoned, &|topology| topology.is_abandoned(queue.id))
                     .await?;
             } else if !is_dormant && self.native.has_delayed(&native).await? {
-                let mark = Entry { target: queue.id, has_delayed: true, ..Kind::Used.entry() };
-                self.log.write(vec![(Kind::Used.mark_of(queue.id), Some(mark))]).await?;
-            } else if self.log.topology().last_use(queue).has_delayed {
+                self.log.write(vec![Decoded::Used { has_delayed: true, is_dormant: false }.on(queue.id)]).await?;
+            } else if matches!(
+                self.log.topology().decoded_mark(queue.id, Kind::Used),
+                Some(Decoded::Used { has_delayed: true, .. })
+            ) {
                 // The last delayed message may have become due just now.
                 self.log.write(vec![Kind::Used.on(queue.id)]).await?;
             } else if !is_dormant && self.has_native_use(queue).await? {
@@ -149,12 +152,12 @@ impl QueueExpiry {
         if options.next_exchange.is_none() || options.ttl_ms.is_none_or(|ms| Some(ms) > options.expires_ms) {
             return Ok(false);
         }
-        if self.log.topology().mark(queue.id, Kind::Used).is_some_and(|mark| mark.is_dormant) {
+        if self.log.topology().is_marked_dormant(queue.id) {
             return Ok(self.native.describe(native).await?.partitions.iter().any(|it| unsettled(it) > 0));
         }
-        let mark = Entry { target: queue.id, is_dormant: true, ..Kind::Used.entry() };
+        let mark = Decoded::Used { has_delayed: false, is_dormant: true }.on(queue.id);
         let has_expired = |topology: &Topology| self.has_expired(topology, queue, watched);
-        self.log.write_if(&has_expired, (Kind::Used.mark_of(queue.id), Some(mark))).await.map(|_| true)
+        self.log.write_if(&has_expired, mark).await.map(|_| true)
     }
 
     fn has_expired(&self, topology: &Topology, queue: &Declared, watched: Watched) -> bool {
