@@ -5,6 +5,10 @@ mod policies;
 mod topology;
 mod wire;
 
+use prost::Message as _;
+
+use crate::topology::Topology;
+use crate::topology::entry::{Change, key_of};
 use crate::wire::table::{Table, Value};
 
 /// A linear congruential generator.
@@ -34,6 +38,15 @@ fn hex(text: &str) -> Vec<u8> {
     (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
 }
 
-fn table(entries: &[(&str, Value<'_>)]) -> Table {
+/// Returns the topology after these records.
+pub(crate) fn topology_of(changes: impl IntoIterator<Item = Change>) -> Topology {
+    let mut topology = Topology::default();
+    for (offset, (id, entry)) in (0..).zip(changes) {
+        topology.apply(offset, Some(key_of(id).as_bytes()), entry.map(|it| it.encode_to_vec()).as_deref());
+    }
+    topology
+}
+
+pub(crate) fn table(entries: &[(&str, Value<'_>)]) -> Table {
     entries.iter().fold(Table::default(), |table, (key, value)| table.with(key, *value))
 }

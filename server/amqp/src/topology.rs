@@ -128,6 +128,12 @@ impl Topology {
         (kind != Kind::Queue || directory.holder(first.native.as_str()) == Some(first.id)).then_some(first)
     }
 
+    /// Checks whether another exchange or queue has taken the name of an entry first.
+    pub(crate) fn has_lost(&self, id: Id) -> bool {
+        let is_first = |it: &Declared| self.named(it.kind(), &it.virtual_host, &it.name).is_some_and(|it| it.id == id);
+        self.get(id).is_none_or(|entry| !entry.has_ended() && !is_first(entry))
+    }
+
     /// Returns the first exchange or queue with a native name, in any virtual host, even if it has ended.
     pub(crate) fn holder(&self, kind: Kind, native: &str) -> Option<&Arc<Declared>> {
         self.get(self.directory(kind).holder(native)?)

@@ -23,7 +23,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::errors::{PATIENCE, unavailable};
-use crate::topology::entry::Declared;
 use crate::topology::names;
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -228,10 +227,9 @@ impl Cluster {
         Ok(ends)
     }
 
-    pub(super) fn is_older(&self, entry: &Declared, ms: i64, at: Instant) -> bool {
-        let age = Duration::from_millis(ms.unsigned_abs());
-        at.saturating_duration_since(entry.read_at) > age
-            && self.node().clock().running().is_some_and(|now| entry.time_ms < now.before(age))
+    /// Returns the latest time since which the cluster has run for `age`; `None` unless a majority confirms the time.
+    pub(super) fn ran_since(&self, age: Duration) -> Option<i64> {
+        self.node().clock().running().map(|now| now.before(age))
     }
 }
 

@@ -3,9 +3,11 @@
 //! A stored queue writes them to its dead-letter topic. The leader of that topic forwards them, at least once. Letters
 //! that cannot be forwarded stay there, where `tidelog queue dlq` and the alerts show them.
 //!
+//! - `plan`: the decisions
 //! - `routes`: finds and authorizes the queues of a letter
 //! - `publisher`: sends its copies
 
+mod plan;
 pub(super) mod publisher;
 pub(super) mod routes;
 
@@ -29,7 +31,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::publisher::{BATCH, Copies, INTERVAL, LetterPublisher, Served};
-use self::routes::{LAG_MS, Letter};
+use self::routes::Letter;
 use super::alerts::{LetterAlerts, RETRY_MS};
 use super::cluster::Cluster;
 use super::imports::Imports;
@@ -38,8 +40,8 @@ use super::log::agenda::Agenda;
 use super::storage::QueueStorage;
 use super::writers::{FormerWriters, Origin};
 use crate::errors::unavailable;
+use crate::message::Message;
 use crate::message::record::header;
-use crate::message::{Message, death};
 use crate::session::rights::{on_queue, on_topic};
 use crate::topology::decoded::Decoded;
 use crate::topology::entry::{Declared, Id, Kind, Route};
@@ -198,12 +200,7 @@ impl DeadLetterForwarder {
         served: &mut Served,
     ) -> Result<Copies> {
         ensure!(header(&record, DLQ_INCOMPLETE).is_none(), PreconditionFailed, "a dead letter has lost its content");
-        let reason = match header(&record, DLQ_CAUSE).map(|cause| &**cause) {
-            Some(b"expired" | b"retention") => death::EXPIRED,
-            Some(b"overflow") => death::OVERFLOW,
-            Some(b"retry" | b"timeout" | b"member_lost" | b"aborted") => death::DELIVERY_LIMIT,
-            _ => death::REJECTED,
-        };
+        let reason = plan::reason_of(header(&record, DLQ_CAUSE).map(|cause| &**cause));
         // The letters of a predecessor have waited for a route, and continue to.
         let own_topic = self.storage.own_topics(queue).first().map(ToString::to_string);
         let is_inherited =
@@ -213,7 +210,9 @@ impl DeadLetterForwarder {
             Box::pin(self.log.catch_up()).await?;
         }
         self.await_import(queue).await;
-        let routes = self.routes_of(queue, reason, record.timestamp_ms);
+
+        let recorded = self.log.topology().recorded_routes(queue);
+        let routes = plan::routes_of(Route::of(&queue.options()), recorded, reason, record.timestamp_ms);
         let origin = Origin::of(&record, partition, is_inherited);
         let mut letter = Letter::new(Message::of_record(record, &queue.name, FRAME_MAX), reason, routes);
         let was_held = match self.log.topology().decoded_mark(queue.id, Kind::Held) {
@@ -224,18 +223,6 @@ impl DeadLetterForwarder {
         letter.message.barred_keys =
             self.cluster.has_logins().then(|| self.writers.barred_keys(queue, &letter.message, &origin));
         self.letter_publisher.forward_for_owner(queue, letter, served).await
-    }
-
-    /// Returns the routes of a message that a stored queue has received at `published_ms`.
-    fn routes_of(&self, queue: &Declared, reason: &str, published_ms: i64) -> Vec<Route> {
-        let mark = self.log.topology().recorded_routes(queue);
-        let present = Route::of(&queue.options());
-        let lag_ms = if reason == death::REJECTED { 0 } else { LAG_MS };
-        let former = mark.former.filter(|_| published_ms <= mark.changed_ms + lag_ms);
-        let earlier = mark.route.into_iter().chain(former);
-        let mut routes: Vec<_> = present.into_iter().chain(earlier).collect();
-        routes.dedup();
-        routes
     }
 
     /// Holds the letters of a queue, in their order, while an import may not have completed their route.

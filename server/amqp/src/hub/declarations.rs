@@ -111,18 +111,10 @@ impl Declarations {
             self.check_separation(&entry)?;
         }
         self.add(id, entry, mark).await?;
-        if self.has_lost(id) {
+        if self.log.topology().has_lost(id) {
             self.remove(vec![id]).await?;
         }
         Ok(())
-    }
-
-    /// Checks whether another exchange or queue has taken the name of an entry first.
-    pub(super) fn has_lost(&self, id: Id) -> bool {
-        let topology = self.log.topology();
-        let is_first =
-            |it: &Declared| topology.named(it.kind(), &it.virtual_host, &it.name).is_some_and(|it| it.id == id);
-        topology.get(id).is_none_or(|entry| !entry.has_ended() && !is_first(entry))
     }
 
     /// Checks that all brokers can tell an entry from another whose usual native name is the same.

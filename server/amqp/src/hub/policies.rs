@@ -2,6 +2,7 @@
 //!
 //! Most options take effect when a broker reads the policy. `reconciler` applies those that need the native queue.
 
+mod plan;
 pub(super) mod reconciler;
 
 use std::collections::HashSet;

@@ -4,8 +4,8 @@
 //! A time has passed only if the cluster confirms that, and the leader has watched it pass.
 
 pub(super) mod expiry;
+mod plan;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use tidelog_raft::metadata::Queue;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::expiry::Watched;
+use self::plan::{Action, Observations, Round, Watched};
 use super::cluster::{CALL_TIMEOUT, Cluster};
 use super::declarations::Declarations;
 use super::live::LiveEntries;
@@ -26,23 +26,12 @@ use super::log::TopologyLog;
 use super::log::agenda::Agenda;
 use super::queues::consumers::Consumers;
 use super::queues::endings::QueueDeleter;
+use super::storage::QueueStorage;
 use super::storage::native::changes;
-use super::storage::{Phase, QueueStorage};
 use crate::topology::entry::{Declared, Kind};
 use crate::wire::fault::Result;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-
-/// A broker that is offline for this long loses its consumers and exclusive queues. After a crash, their
-/// unacknowledged messages are back by then, so the next single active consumer gets them first. A broker that hangs
-/// keeps them longer.
-const OFFLINE: Duration = Duration::from_secs(10);
-
-/// An unfinished creation waits this long for the next declaration.
-const CREATION_MS: i64 = 24 * 60 * 60 * 1000;
-
-/// After this time, the broker that was counting a queue for its deletion has given up or is lost.
-const CLOSING_MS: i64 = 60_000;
 
 /// Removes the entries of ended connections, and those that a failed change has left.
 pub(super) struct Sweeper {
@@ -79,42 +68,44 @@ impl Sweeper {
         }
     }
 
+    /// Sweeps in rounds, and tells the expiry of queues through `watched` which time counts.
     pub(super) async fn run(self, watched: watch::Sender<Option<Watched>>) {
-        let mut last_up = BTreeMap::<BrokerId, Instant>::new();
-        let mut since = Instant::now();
-        let mut until = since;
+        let node = self.cluster.node();
+        let mut observations = Observations::new(Instant::now());
         let mut agendas = None;
         loop {
             sleep(INTERVAL).await;
             let is_leader = self.log.leads_topology() && self.log.catch_up().await.is_ok();
-            // After a pause or an outage, this broker does not know who was away, and clients could use no queue.
-            let has_watched = is_leader && until.elapsed() < OFFLINE / 2;
-            until = Instant::now();
-            // A frozen queue cannot be used, and cannot forward its messages before its end.
-            let is_frozen = self.cluster.metadata().cluster_configs().queues_frozen;
-            if !has_watched || is_frozen {
-                since = until;
-            }
-            watched.send_replace((is_leader && !is_frozen).then_some(Watched { since, until }));
-            let down_since = |id| last_up.get(&id).copied().filter(|_| has_watched && !self.cluster.node().is_up(id));
-            last_up = self.cluster.metadata().brokers().map(|(id, _)| (id, down_since(id).unwrap_or(until))).collect();
-            let is_lost =
-                |id| is_leader && last_up.get(&id).map_or(!self.cluster.node().is_up(id), |up| until - *up >= OFFLINE);
+            watched.send_replace(observations.add(self.round(is_leader)));
+
+            let is_lost = |id| observations.is_lost(id, node.is_up(id));
             let mut result = self.sweep_connections(&is_lost).await;
             if is_leader {
                 let agendas = agendas.get_or_insert_with(|| [Kind::Exchange, Kind::Queue].map(Agenda::new));
                 result = result.and(self.sweep_unused(agendas).await);
             }
+
             if !is_leader || result.is_err() {
                 agendas = None;
             }
             if let Err(fault) = result {
-                since = Instant::now();
+                observations.note_failure(Instant::now());
                 tracing::warn!(error = fault.text, "failed to remove unused AMQP entries, will retry");
             }
         }
     }
 
+    fn round(&self, is_leader: bool) -> Round {
+        let metadata = self.cluster.metadata();
+        Round {
+            now: Instant::now(),
+            is_leader,
+            are_queues_frozen: metadata.cluster_configs().queues_frozen,
+            brokers: metadata.brokers().map(|(id, _)| (id, self.cluster.node().is_up(id))).collect(),
+        }
+    }
+
+    /// Removes the exclusive queues, consumers and connections that no broker holds any more.
     async fn sweep_connections(&self, is_lost: &(dyn Fn(BrokerId) -> bool + Sync)) -> Result<()> {
         let has_ended = |entry: &Declared| {
             self.live
@@ -142,26 +133,19 @@ impl Sweeper {
         let mut entries: Vec<_> = agendas.iter_mut().flat_map(|agenda| self.log.next_round(agenda)).collect();
         entries.extend(self.log.lasting(Kind::Closing));
         for entry in entries {
-            let is_ended = match (entry.kind() == Kind::Queue).then(|| self.storage.phase(&entry)) {
-                None if entry.kind() == Kind::Closing => self.cluster.is_older(&entry, CLOSING_MS, Instant::now()),
-                // The writer of an entry that has lost its name may have failed before it removed that.
-                _ if self.declarations.has_lost(entry.id) => true,
-                Some(Phase::Stale) => self.deleter.end_stale(&entry).await.map(|()| false)?,
-                Some(Phase::Ready(native)) => {
-                    self.show_bindings_to_mirrors(&entry, &native).await;
-                    false
-                }
-                Some(Phase::Creating) if self.cluster.is_older(&entry, CREATION_MS, Instant::now()) => {
+            let phase = (entry.kind() == Kind::Queue).then(|| self.storage.phase(&entry));
+            let action =
+                plan::action(&self.log.topology(), &entry, phase, Instant::now(), &|age| self.cluster.ran_since(age));
+            match action {
+                Action::Keep => {}
+                Action::Remove => self.declarations.remove(vec![entry.id]).await?,
+                Action::RemoveUnfinished => {
                     self.cluster.count(Removal::AmqpQueueUnfinished, 1);
-                    true
+                    self.declarations.remove(vec![entry.id]).await?;
                 }
-                None if self.log.topology().is_abandoned(entry.id) => {
-                    self.declarations.remove_abandoned(vec![entry.id]).await.map(|()| false)?
-                }
-                _ => false,
-            };
-            if is_ended {
-                self.declarations.remove(vec![entry.id]).await?;
+                Action::RemoveAbandoned => self.declarations.remove_abandoned(vec![entry.id]).await?,
+                Action::EndStale => self.deleter.end_stale(&entry).await?,
+                Action::ShowBindings(native) => self.show_bindings_to_mirrors(&entry, &native).await,
             }
         }
         Ok(())

@@ -196,10 +196,6 @@ impl<'a> Decoded<'a> {
 
     /// Returns the stored form, without the fields that all kinds share.
     pub(crate) fn entry(self) -> Entry {
-        let named =
-            |kind: Kind, name: &str, arguments: &[u8]| Entry { arguments: arguments.to_vec(), ..kind.named("", name) };
-        let bytes_of = |topic_id: Option<TopicId>| topic_id.map_or_default(|id| id.get().to_vec());
-
         match self {
             Self::Unknown => Kind::Unknown.entry(),
             Self::Exchange { name, exchange_type, durable, auto_delete, internal, arguments } => {
@@ -269,6 +265,14 @@ impl<'a> Decoded<'a> {
             }
         }
     }
+}
+
+fn named(kind: Kind, name: &str, arguments: &[u8]) -> Entry {
+    Entry { arguments: arguments.to_vec(), ..kind.named("", name) }
+}
+
+fn bytes_of(topic_id: Option<TopicId>) -> Vec<u8> {
+    topic_id.map_or_default(|id| id.get().to_vec())
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use tidelog_proto::security::AccessMode;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::plan::{self, Verdict};
 use super::routes::{Barred, Letter, LetterRouter};
 use crate::exclusive::Dead;
 use crate::hub::alerts::{LetterAlerts, RETRY_MS};
@@ -22,7 +23,7 @@ use crate::hub::cluster::Cluster;
 use crate::hub::imports::Imports;
 use crate::hub::log::TopologyLog;
 use crate::hub::publisher::Publisher;
-use crate::hub::publisher::copy::{Destination, Outcome, Sending};
+use crate::hub::publisher::copy::{Destination, Sending};
 use crate::hub::storage::QueueStorage;
 use crate::message::{Message, death};
 use crate::session::rights::on_topic;
@@ -170,14 +171,13 @@ impl LetterPublisher {
                     Err(_) => self.publisher.end_if_deleted(&mut copy),
                 }
             };
-            match outcome {
-                Outcome::Failed(reason) => failure = Some(reason),
-                Outcome::Refused if is_kept => failure = Some(format!("{target} is full, closing or unreachable")),
-                Outcome::Refused => {
+            match plan::verdict(outcome, &target, is_kept) {
+                Verdict::Retry(reason) => failure = Some(reason),
+                Verdict::Dropped => {
                     self.cluster.count(Removal::AmqpUnroutable, 1);
                     served.insert(target.id);
                 }
-                Outcome::Done => {
+                Verdict::Arrived => {
                     served.insert(target.id);
                 }
             }

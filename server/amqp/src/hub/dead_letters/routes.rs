@@ -15,6 +15,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::TopicName;
 use tokio::time::timeout;
 
+use super::plan;
 use crate::errors::PATIENCE;
 use crate::hub::cluster::Cluster;
 use crate::hub::log::TopologyLog;
@@ -24,13 +25,9 @@ use crate::hub::storage::QueueStorage;
 use crate::message::Message;
 use crate::message::barred::BarredKeys;
 use crate::metrics::Metrics;
-use crate::topology::decoded::Decoded;
-use crate::topology::entry::{Declared, Kind, Route};
+use crate::topology::entry::{Declared, Route};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, fault};
-
-/// How long after a change a broker that lags behind may still apply the former limits.
-pub(super) const LAG_MS: i64 = 60_000;
 
 /// Finds the queues that a dead letter may reach.
 pub(crate) struct LetterRouter {
@@ -120,15 +117,9 @@ impl LetterRouter {
 
     /// Checks whether the declaration of a queue has authorized the exchange or the queue that gets its letters.
     pub(super) fn has_fixed_way(&self, queue: &Declared, route: &Route) -> bool {
-        if !route.exchange.is_empty() {
-            return true;
-        }
-        // The letters' own routing keys can name any queue.
-        let Some(name) = &route.key else { return self.outlasts_owner(queue) };
-        // The declaration may have checked the usual name of the target, which belongs to another virtual host.
-        let topology = self.log.topology();
-        let target = topology.named(Kind::Queue, &queue.virtual_host, name);
-        target.is_none_or(|target| target.is_successor || target.usual_name().is_none())
+        let is_owner_deleted = route.is_open()
+            && self.storage.native_of(queue).is_some_and(|it| it.owner.as_ref().is_some_and(|owner| owner.is_deleted));
+        plan::has_fixed_way(&self.log.topology(), queue, route, is_owner_deleted)
     }
 
     /// Checks whether the letters of a queue depend on the rights of another user than the caller.
@@ -196,18 +187,6 @@ impl LetterRouter {
             check(target.topic(), (is_own || target.belongs_to_host()).then_some(host))?;
         }
         Ok(targets)
-    }
-
-    /// Checks whether an open route needs no owner: it comes from a policy, whose author may write to all queues, or its
-    /// owner was allowed the same and is deleted.
-    fn outlasts_owner(&self, queue: &Declared) -> bool {
-        let is_deleted =
-            self.storage.native_of(queue).is_some_and(|it| it.owner.as_ref().is_some_and(|owner| owner.is_deleted));
-        let was_unrestricted = matches!(
-            self.log.topology().decoded_mark(queue.id, Kind::Sealed),
-            Some(Decoded::Sealed { is_unrestricted: true, .. })
-        );
-        queue.own_options.next_exchange.is_none() || is_deleted && was_unrestricted
     }
 }
 

@@ -12,6 +12,7 @@ use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::metadata::Queue;
 use tokio::time::{sleep, timeout};
 
+use super::plan::{self, wanted};
 use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::hub::alerts::LetterAlerts;
 use crate::hub::cluster::Cluster;
@@ -19,17 +20,14 @@ use crate::hub::declarations::Declarations;
 use crate::hub::log::TopologyLog;
 use crate::hub::log::agenda::Agenda;
 use crate::hub::storage::native::{NativeQueues, changes};
-use crate::hub::storage::{HOLD, QUEUE_CONFIGS, QueueStorage};
+use crate::hub::storage::{HOLD, QueueStorage};
 use crate::topology::arguments::Options;
 use crate::topology::decoded::Decoded;
-use crate::topology::entry::{Declared, Kind, Route};
+use crate::topology::entry::{Declared, Kind};
 use crate::topology::names;
 use crate::wire::fault::{Code, Result, ensure};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-
-/// The configs that a policy can change.
-const KEYS: [&str; 5] = ["attempts_max", "length_bytes_max", "length_max", "lock_max_ms", "on_overflow"];
 
 /// Gives native queues the configs and the dead-letter topics that their policies ask for.
 pub(crate) struct PolicyReconciler {
@@ -128,19 +126,8 @@ impl PolicyReconciler {
 
     /// Records the route of the options whose limits the native queue has now.
     pub(super) async fn record_route(&self, queue: &Declared, options: &Options) -> Result<()> {
-        let route = Route::of(options);
-        let last = self.log.topology().recorded_routes(queue);
-        if route == last.route {
-            return Ok(());
-        }
-        // A mistyped exchange must not displace the route that older messages still need.
-        let is_dead_end = last.route.as_ref().is_some_and(|it| {
-            !it.keeps_letters
-                && !it.exchange.is_empty()
-                && self.log.topology().named(Kind::Exchange, &queue.virtual_host, &it.exchange).is_none()
-        });
-        let former = last.former.filter(|_| is_dead_end).or(last.route);
-        self.log.write(vec![Decoded::Route { route: route.as_ref(), former: former.as_ref() }.on(queue.id)]).await
+        let mark = plan::route_mark(&self.log.topology(), queue, options);
+        self.log.write(mark.into_iter().collect()).await
     }
 
     /// Gives a dead-letter topic to a stored queue that was declared without one. It stays until the queue ends.
@@ -262,10 +249,7 @@ impl PolicyReconciler {
 
     /// Returns the keys of the configs that a policy changes, or has ever changed.
     fn governed_configs(&self, queue: &Declared) -> Vec<String> {
-        let marked = self.marked_configs(queue);
-        let mut keys = KEYS.map(str::to_owned).to_vec();
-        keys.retain(|key| marked.contains(key) || wanted(&queue.options(), key) != wanted(&queue.own_options, key));
-        keys
+        plan::governed_keys(&self.marked_configs(queue), &queue.own_options, &queue.options())
     }
 
     fn marked_configs(&self, queue: &Declared) -> Vec<String> {
@@ -280,12 +264,6 @@ impl PolicyReconciler {
         let native = self.storage.native_of(queue).filter(|_| !queue.has_ended())?;
         (queue.is_entrusted() || self.storage.own_topics(queue).contains(&native.topic_id)).then_some(native)
     }
-}
-
-/// Returns a config that a new queue with these options gets.
-fn wanted(options: &Options, key: &str) -> Option<String> {
-    let defaults = QUEUE_CONFIGS.into_iter().map(|(key, value)| (key, value.to_owned()));
-    options.configs().into_iter().chain(defaults).find(|(other, _)| *other == key).map(|(_, value)| value)
 }
 
 fn config<'a>(native: &'a Queue, key: &str) -> Option<&'a str> {

@@ -12,6 +12,7 @@ use tidelog_raft::metadata::Queue;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::plan::{self, Watched};
 use crate::hub::alerts::LetterAlerts;
 use crate::hub::cluster::Cluster;
 use crate::hub::log::TopologyLog;
@@ -35,13 +36,6 @@ pub(in crate::hub) struct QueueExpiry {
     native: Arc<NativeQueues>,
     storage: Arc<QueueStorage>,
     deleter: Arc<QueueDeleter>,
-}
-
-/// The time for which this broker has led `__amqp` without a gap, and so would have seen every use of a queue.
-#[derive(Clone, Copy)]
-pub(in crate::hub) struct Watched {
-    pub(super) since: Instant,
-    pub(super) until: Instant,
 }
 
 impl QueueExpiry {
@@ -86,7 +80,7 @@ impl QueueExpiry {
             };
             for queue in self.log.next_round(&mut agenda) {
                 let topology = self.log.topology();
-                if let Some(wait) = time_to_end(&topology, &queue, watched) {
+                if let Some(wait) = plan::time_to_end(&topology, &queue, watched, Instant::now()) {
                     agenda.revisit(queue.id, wait);
                 }
                 if topology.mark(queue.id, Kind::Deleting).is_some_and(|mark| mark.read_at.elapsed() > SLOW_DELETION) {
@@ -148,8 +142,7 @@ impl QueueExpiry {
     /// Keeps an expired delay queue dormant until its messages are settled, because an ended one would block its native
     /// name for that long. Returns `false` if the queue can end.
     async fn postpone_end(&self, queue: &Declared, native: &Queue, watched: Watched) -> Result<bool> {
-        let options = queue.options();
-        if options.next_exchange.is_none() || options.ttl_ms.is_none_or(|ms| Some(ms) > options.expires_ms) {
+        if !plan::is_delay_queue(&queue.options()) {
             return Ok(false);
         }
         if self.log.topology().is_marked_dormant(queue.id) {
@@ -161,24 +154,6 @@ impl QueueExpiry {
     }
 
     fn has_expired(&self, topology: &Topology, queue: &Declared, watched: Watched) -> bool {
-        // A use in the first quarter of `x-expires` is not recorded.
-        let Some(ms) = queue.options().expires_ms.map(|ms| ms + ms / 4) else { return false };
-        if topology.is_dormant(queue) {
-            return true;
-        }
-        !topology.is_in_use(queue.id)
-            && watched.until - watched.since > Duration::from_millis(ms.unsigned_abs())
-            && watched.until - *queue.expires_since.lock() > Duration::from_millis(ms.unsigned_abs())
-            && self.cluster.is_older(topology.last_use(queue), ms, watched.until)
+        plan::has_expired(topology, queue, watched, &|age| self.cluster.ran_since(age))
     }
-}
-
-/// Returns how long a queue lasts at least; `None` if it ends only after a new mark or policy.
-fn time_to_end(topology: &Topology, queue: &Declared, watched: Watched) -> Option<Duration> {
-    if queue.has_ended() || topology.is_dormant(queue) || topology.mark(queue.id, Kind::Attached).is_some() {
-        return Some(Duration::ZERO);
-    }
-    let ms = queue.options().expires_ms?.unsigned_abs();
-    let unused_since = topology.last_use(queue).read_at.max(watched.since).max(*queue.expires_since.lock());
-    Some(Duration::from_millis(ms + ms / 4).saturating_sub(unused_since.elapsed()))
 }
