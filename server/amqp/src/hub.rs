@@ -111,7 +111,7 @@ pub(crate) struct Hub {
 /// Returns the alerts of the listener.
 pub fn findings(node: &Node) -> Vec<Finding> {
     let Some(hub) = Hub::of(node) else { return Vec::new() };
-    [hub.alerts.stuck_letters(), hub.imports.incomplete_imports(), hub.unbound.waiting_publishers()].concat()
+    [hub.alerts.findings(), hub.imports.findings(), hub.unbound.findings()].concat()
 }
 
 impl Hub {

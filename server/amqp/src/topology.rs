@@ -129,7 +129,7 @@ impl Topology {
     }
 
     /// Checks whether another exchange or queue has taken the name of an entry first.
-    pub(crate) fn has_lost(&self, id: Id) -> bool {
+    pub(crate) fn has_lost_name(&self, id: Id) -> bool {
         let is_first = |it: &Declared| self.named(it.kind(), &it.virtual_host, &it.name).is_some_and(|it| it.id == id);
         self.get(id).is_none_or(|entry| !entry.has_ended() && !is_first(entry))
     }

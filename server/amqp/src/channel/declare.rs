@@ -54,7 +54,7 @@ impl Channel {
                 let queue = self.queue(access, name, &|queue| self.may_purge(access, queue).map(drop)).await?;
                 let permit = self.may_purge(access, &queue)?;
                 let purged = self.hub.storage.purge(&permit, &queue).await?;
-                self.hub.cluster.count(Removal::AmqpPurged, purged);
+                self.hub.cluster.count_removed(Removal::AmqpPurged, purged);
                 return Ok((no_wait, Method::QueuePurgeOk { messages: capped(purged) }));
             }
             Method::QueueDelete { name, if_unused, if_empty, no_wait } => {

@@ -108,7 +108,7 @@ impl Channel {
             self.send_copies(&message, &targets, self.session.pending.charge(0)).await?;
         }
         self.barrier().await?;
-        self.hub.cluster.count(Removal::AmqpQueueDeleted, missed);
+        self.hub.cluster.count_removed(Removal::AmqpQueueDeleted, missed);
         ensure!(!self.confirms.has_refused, PreconditionFailed, "partial tx completion: a queue has refused a message");
         returned.iter().for_each(|(message, _)| self.return_unroutable(message));
         for (tag, verdict) in later {

@@ -29,7 +29,7 @@ impl LetterAlerts {
     }
 
     /// Returns an alert for each queue whose dead letters this broker has just failed to forward.
-    pub(super) fn stuck_letters(&self) -> Vec<Finding> {
+    pub(super) fn findings(&self) -> Vec<Finding> {
         let mut stuck = self.stuck.lock();
         stuck.retain(|_, (at, _)| at.elapsed() < 3 * Duration::from_millis(RETRY_MS.into()));
         let rule = AlertRule::QueueDeadLettersStuck;

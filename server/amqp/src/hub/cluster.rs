@@ -84,7 +84,7 @@ impl Cluster {
         self.node().clock().now_ms()
     }
 
-    pub(crate) fn count(&self, reason: Removal, removed: u64) {
+    pub(crate) fn count_removed(&self, reason: Removal, removed: u64) {
         if removed > 0 {
             self.node().plane.metrics.removed(reason, removed);
         }
@@ -202,7 +202,7 @@ impl Cluster {
         None
     }
 
-    pub(super) async fn end_of(&self, topic_id: TopicId, partition: u32) -> Result<u64> {
+    pub(super) async fn end_offset(&self, topic_id: TopicId, partition: u32) -> Result<u64> {
         let query = v1::ListOffsetsQuery {
             partition,
             topic: Some((&TopicSelector::Id(topic_id)).into()),
@@ -218,11 +218,11 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn ends_of(&self, topic_id: Option<TopicId>) -> Result<Vec<u64>> {
+    pub(super) async fn end_offsets(&self, topic_id: Option<TopicId>) -> Result<Vec<u64>> {
         let Some(topic) = topic_id.and_then(|id| self.metadata().topic(id).cloned()) else { return Ok(vec![0]) };
         let mut ends = Vec::new();
         for partition in 0..topic.partition_count() {
-            ends.push(self.end_of(topic.id, partition).await?);
+            ends.push(self.end_offset(topic.id, partition).await?);
         }
         Ok(ends)
     }
@@ -234,6 +234,6 @@ impl Cluster {
 }
 
 /// Waits between two looks, the longer the more time has passed.
-pub(super) async fn pause(began: Instant) {
+pub(super) async fn back_off(began: Instant) {
     sleep((began.elapsed() / 4).clamp(Duration::from_millis(5), Duration::from_secs(2))).await;
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Cluster, pause};
+use super::cluster::{Cluster, back_off};
 use super::live::LiveEntries;
 use super::log::TopologyLog;
 use super::virtual_hosts::MayManage;
@@ -39,7 +39,7 @@ impl ConnectionList {
         let began = Instant::now();
         while ids.iter().any(|id| self.log.topology().get(*id).is_some()) {
             ensure!(began.elapsed() < PATIENCE, Unavailable, "a connection was told to close, but has not ended yet");
-            pause(began).await;
+            back_off(began).await;
         }
         // The sweep also removes the entries of a broker that only hangs.
         for broker in brokers {
@@ -81,7 +81,7 @@ impl ConnectionList {
         if let Err(fault) = self.cluster.check_not_standby() {
             self.live.fail_connections(&fault);
         }
-        for mark in self.log.lasting(Kind::Closing) {
+        for mark in self.log.non_exclusive(Kind::Closing) {
             if let Decoded::Closing { reason } = Decoded::of(&mark) {
                 self.live.fail_connection(mark.target, fault!(ConnectionForced, "{reason}"));
             }

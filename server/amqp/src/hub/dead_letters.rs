@@ -38,7 +38,7 @@ use super::imports::Imports;
 use super::log::TopologyLog;
 use super::log::agenda::Agenda;
 use super::storage::QueueStorage;
-use super::writers::{FormerWriters, Origin};
+use super::writers::{FormerWriters, LetterOrigin};
 use crate::errors::unavailable;
 use crate::message::Message;
 use crate::message::record::header;
@@ -213,7 +213,7 @@ impl DeadLetterForwarder {
 
         let recorded = self.log.topology().recorded_routes(queue);
         let routes = plan::routes_of(Route::of(&queue.options()), recorded, reason, record.timestamp_ms);
-        let origin = Origin::of(&record, partition, is_inherited);
+        let origin = LetterOrigin::of(&record, partition, is_inherited);
         let mut letter = Letter::new(Message::of_record(record, &queue.name, FRAME_MAX), reason, routes);
         let was_held = match self.log.topology().decoded_mark(queue.id, Kind::Held) {
             Some(Decoded::Held { ends }) => origin.letter.is_before(ends),

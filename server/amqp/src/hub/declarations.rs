@@ -80,7 +80,7 @@ impl Declarations {
     /// Removes an exclusive queue whose broker is down.
     pub(crate) async fn remove_lost_queue(&self, _: &Permit<AlterGroup>, queue: &Declared) -> Result<()> {
         self.remove(vec![queue.id]).await?;
-        self.cluster.count(Removal::AmqpQueueLost, 1);
+        self.cluster.count_removed(Removal::AmqpQueueLost, 1);
         Ok(())
     }
 
@@ -111,7 +111,7 @@ impl Declarations {
             self.check_separation(&entry)?;
         }
         self.add(id, entry, mark).await?;
-        if self.log.topology().has_lost(id) {
+        if self.log.topology().has_lost_name(id) {
             self.remove(vec![id]).await?;
         }
         Ok(())

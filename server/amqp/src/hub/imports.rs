@@ -127,7 +127,7 @@ impl Imports {
     }
 
     /// Returns one finding for all virtual hosts that an import holds, if this broker leads the metadata.
-    pub(super) fn incomplete_imports(&self) -> Vec<Finding> {
+    pub(super) fn findings(&self) -> Vec<Finding> {
         let hosts: BTreeSet<_> =
             self.log.topology().all(Kind::Import).map(|it| format!("'{}'", it.virtual_host)).collect();
         if hosts.is_empty() || !self.cluster.node().metadata.leadership().borrow().is_serving {
@@ -147,7 +147,7 @@ impl Imports {
         queues.retain(|queue| !queue.exclusive && self.log.topology().awaits_import(queue));
         for queue in queues {
             let letters = self.cluster.native_queue(&names::dead_letters(&queue.native));
-            let ends = self.cluster.ends_of(letters.map(|letters| letters.topic_id)).await?;
+            let ends = self.cluster.end_offsets(letters.map(|letters| letters.topic_id)).await?;
             if ends.iter().any(|end| *end > 0) {
                 self.log.write(vec![Decoded::Held { ends: &ends }.on(queue.id)]).await?;
             }

@@ -32,15 +32,15 @@ const LISTED_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct LiveEntries {
     cluster: Arc<Cluster>,
     metrics: Arc<Metrics>,
-    entries: Mutex<HashMap<Id, Live>>,
+    entries: Mutex<HashMap<Id, LiveEntry>>,
     /// The limits of the port bound them.
-    connections: Mutex<BTreeMap<Id, Open>>,
+    connections: Mutex<BTreeMap<Id, OpenConnection>>,
     /// Takes the dead letters of exclusive queues. Their memory counts for their queue, which bounds the channel.
     dead: mpsc::UnboundedSender<Dead>,
 }
 
 #[derive(Clone)]
-enum Live {
+enum LiveEntry {
     Consumer(Arc<Signal>),
     Queue(Arc<ExclusiveQueue>),
 }
@@ -58,7 +58,7 @@ pub(crate) struct Lease {
     live: Arc<LiveEntries>,
 }
 
-struct Open {
+struct OpenConnection {
     session: Arc<Session>,
     since: Instant,
     connected_ms: i64,
@@ -66,7 +66,7 @@ struct Open {
 
 /// Keeps a connection listed.
 pub(crate) struct Registered<'a> {
-    connections: &'a Mutex<BTreeMap<Id, Open>>,
+    connections: &'a Mutex<BTreeMap<Id, OpenConnection>>,
     id: Id,
 }
 
@@ -83,7 +83,7 @@ impl LiveEntries {
 
     /// Returns an exclusive queue of this broker.
     pub(crate) fn exclusive(&self, id: Id) -> Option<Arc<ExclusiveQueue>> {
-        if let Live::Queue(queue) = self.entries.lock().get(&id)? { Some(Arc::clone(queue)) } else { None }
+        if let LiveEntry::Queue(queue) = self.entries.lock().get(&id)? { Some(Arc::clone(queue)) } else { None }
     }
 
     /// Creates an exclusive queue. The caller's lock on the topology keeps it from missing a change of a policy.
@@ -103,7 +103,7 @@ impl LiveEntries {
             self.cluster.node(),
         );
         topology.configure(&queue.declared);
-        self.entries.lock().insert(id, Live::Queue(Arc::clone(&queue)));
+        self.entries.lock().insert(id, LiveEntry::Queue(Arc::clone(&queue)));
         queue
     }
 
@@ -117,32 +117,32 @@ impl LiveEntries {
     /// Adds a message to an exclusive queue of this broker. Returns `false` if that refuses it.
     pub(super) fn push(&self, id: Id, message: &Message) -> bool {
         let queue = self.exclusive(id);
-        self.cluster.count(Removal::AmqpQueueDeleted, queue.is_none().into());
+        self.cluster.count_removed(Removal::AmqpQueueDeleted, queue.is_none().into());
         queue.is_none_or(|queue| queue.push(message))
     }
 
     pub(super) fn lease(self: &Arc<Self>, signal: &Arc<Signal>) -> Lease {
         let id = new_id();
-        self.entries.lock().insert(id, Live::Consumer(Arc::clone(signal)));
+        self.entries.lock().insert(id, LiveEntry::Consumer(Arc::clone(signal)));
         Lease { id, live: Arc::clone(self) }
     }
 
     /// Checks whether a consumer or an exclusive queue has expired; `None` if no connection of this broker holds it.
     pub(super) fn has_expired(&self, id: Id) -> Option<bool> {
         match self.entries.lock().get(&id)? {
-            Live::Consumer(_) => Some(false),
-            Live::Queue(queue) => Some(queue.has_expired()),
+            LiveEntry::Consumer(_) => Some(false),
+            LiveEntry::Queue(queue) => Some(queue.has_expired()),
         }
     }
 
     /// Applies changed policies to the exclusive queues, and lets the consumers look at their timeouts again.
     pub(super) fn follow_policies(&self, topology: &Topology) {
-        let entries: Vec<Live> = self.entries.lock().values().cloned().collect();
+        let entries: Vec<LiveEntry> = self.entries.lock().values().cloned().collect();
         for entry in entries {
             match entry {
-                Live::Queue(queue) if topology.configure(&queue.declared) => queue.follow_options(),
-                Live::Queue(_) => {}
-                Live::Consumer(signal) => signal.raise(),
+                LiveEntry::Queue(queue) if topology.configure(&queue.declared) => queue.follow_options(),
+                LiveEntry::Queue(_) => {}
+                LiveEntry::Consumer(signal) => signal.raise(),
             }
         }
     }
@@ -151,8 +151,8 @@ impl LiveEntries {
     /// another broker has removed its entry.
     pub(super) fn notify(&self, id: Id) {
         match self.entries.lock().get(&id) {
-            Some(Live::Consumer(signal)) => signal.raise(),
-            Some(Live::Queue(it)) => {
+            Some(LiveEntry::Consumer(signal)) => signal.raise(),
+            Some(LiveEntry::Queue(it)) => {
                 it.session.fail(fault!(ConnectionForced, "the broker was offline, and has lost {}", it.declared));
             }
             None => {}
@@ -161,7 +161,8 @@ impl LiveEntries {
 
     pub(crate) fn register(&self, session: &Arc<Session>) -> Registered<'_> {
         let id = new_id();
-        let open = Open { session: Arc::clone(session), since: Instant::now(), connected_ms: self.cluster.now_ms() };
+        let open =
+            OpenConnection { session: Arc::clone(session), since: Instant::now(), connected_ms: self.cluster.now_ms() };
         self.connections.lock().insert(id, open);
         Registered { connections: &self.connections, id }
     }
@@ -214,7 +215,7 @@ impl Drop for Lease {
     }
 }
 
-impl Open {
+impl OpenConnection {
     fn entry(&self) -> Entry {
         let rights = &self.session.rights;
         let user = rights.user.as_ref().map(ToString::to_string);

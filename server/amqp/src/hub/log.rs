@@ -109,7 +109,7 @@ impl TopologyLog {
     }
 
     /// Lists the entries of a kind that belong to no connection.
-    pub(super) fn lasting(&self, kind: Kind) -> Vec<Arc<Declared>> {
+    pub(super) fn non_exclusive(&self, kind: Kind) -> Vec<Arc<Declared>> {
         self.topology.read().all(kind).filter(|entry| !entry.exclusive).cloned().collect()
     }
 
@@ -339,7 +339,7 @@ impl TopologyLog {
     }
 
     async fn log_end(&self) -> Result<u64> {
-        self.cluster.end_of(self.log_topic()?, 0).await
+        self.cluster.end_offset(self.log_topic()?, 0).await
     }
 }
 

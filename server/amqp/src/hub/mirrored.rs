@@ -126,7 +126,7 @@ impl UnboundQueues {
     }
 
     /// Returns a finding for each virtual host in which publishers of this broker wait for bindings.
-    pub(super) fn waiting_publishers(&self) -> Vec<Finding> {
+    pub(super) fn findings(&self) -> Vec<Finding> {
         let hosts: Vec<_> = {
             let waiting = &mut self.hosts.lock().waiting;
             waiting.retain(|_, reported| reported.elapsed() < REPORT_LIFETIME);

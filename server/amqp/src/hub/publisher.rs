@@ -20,7 +20,7 @@ use tidelog_link::{OwnProducer, ProducerSettings, WhenFull};
 use tidelog_raft::metadata::TOPIC_BATCH_BYTES_MAX;
 use tokio::time::Instant;
 
-use self::copy::{Destination, Outcome, Sending, missed, record_headers};
+use self::copy::{Destination, Outcome, Sending, count_missed, record_headers};
 use self::relay::Relay;
 use super::cluster::{Cluster, PRODUCER};
 use super::live::LiveEntries;
@@ -124,7 +124,7 @@ impl Publisher {
             return Sending::Ended(if self.live.push(queue.id, message) { Outcome::Done } else { Outcome::Refused });
         };
         if !self.storage.is_open(queue) && self.storage.is_deleted(queue) {
-            return Sending::Ended(missed(&self.cluster, queue));
+            return Sending::Ended(count_missed(&self.cluster, queue));
         }
         let _counted = queue.storage.get().map(|storage| storage.reserve(&message.body));
         let headers = record_headers(queue, message, self.cluster.node().clock());
@@ -133,7 +133,7 @@ impl Publisher {
             match self.producer.send_routed(permit, queue.topic(), &message.record(&headers, self.cluster.now_ms())) {
                 Some(Ok(delivery)) => return Sending::Stored { delivery, queue: Arc::clone(queue), _counted },
                 Some(Err(error)) => error.to_string(),
-                None if self.storage.is_deleted(queue) => return Sending::Ended(missed(&self.cluster, queue)),
+                None if self.storage.is_deleted(queue) => return Sending::Ended(count_missed(&self.cluster, queue)),
                 None => "its topic was replaced, or too many messages wait".to_owned(),
             };
         Sending::Ended(Outcome::Failed(format!("{queue} has not stored a message: {failure}")))
@@ -144,7 +144,7 @@ impl Publisher {
         if let Sending::Stored { queue, .. } = copy
             && self.storage.is_deleted(queue)
         {
-            *copy = Sending::Ended(missed(&self.cluster, queue));
+            *copy = Sending::Ended(count_missed(&self.cluster, queue));
         }
     }
 

@@ -113,7 +113,9 @@ impl Queues {
         let mut number = 0;
         *wanted = self.storage.with_copied_name(wanted);
         wanted.is_successor = false;
-        while let Some(holder) = self.log.holder(Kind::Queue, wanted.native().as_str()).or_else(|| self.heir(wanted)) {
+        while let Some(holder) =
+            self.log.holder(Kind::Queue, wanted.native().as_str()).or_else(|| self.foreign_successor(wanted))
+        {
             let has_ended = holder.has_ended();
             let is_outdated =
                 if has_ended { self.deleter.await_deletion(&holder).await? } else { holder.is_named_like(wanted) };
@@ -209,7 +211,7 @@ impl Queues {
     }
 
     /// Returns a successor in another virtual host that uses the rules of the native name of `wanted`.
-    fn heir(&self, wanted: &Entry) -> Option<Arc<Declared>> {
+    fn foreign_successor(&self, wanted: &Entry) -> Option<Arc<Declared>> {
         let topology = self.log.topology();
         let mut successors = topology.successors().filter(|it| !it.is_named_like(wanted));
         successors.find(|it| it.usual_name() == Some(wanted.native())).cloned()

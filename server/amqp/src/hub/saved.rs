@@ -91,7 +91,7 @@ fn replaced(hub: &Hub, wanted: &Entries) -> Vec<Change> {
         _ => false,
     };
     let kinds = (0..).map_while(|number| Kind::try_from(number).ok()).filter(|kind| outlasts_connections(*kind));
-    let mut existing: Vec<_> = kinds.flat_map(|kind| hub.log.lasting(kind)).collect();
+    let mut existing: Vec<_> = kinds.flat_map(|kind| hub.log.non_exclusive(kind)).collect();
     existing.sort_by_key(|entry| entry.offset);
 
     let mut spared = BTreeSet::new();

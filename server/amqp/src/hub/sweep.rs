@@ -118,9 +118,9 @@ impl Sweeper {
         // A connection of this process may be removing its queue just now.
         let is_foreign = |it: &Arc<Declared>| it.broker() != self.cluster.me() || it.time_ms < self.started_ms;
         let lost = queues.iter().filter(|id| self.log.topology().get(**id).is_some_and(is_foreign)).count();
-        self.cluster.count(Removal::AmqpQueueExpired, expired as u64);
+        self.cluster.count_removed(Removal::AmqpQueueExpired, expired as u64);
         self.declarations.remove(queues).await?;
-        self.cluster.count(Removal::AmqpQueueLost, lost as u64);
+        self.cluster.count_removed(Removal::AmqpQueueLost, lost as u64);
         let consumers = self.log.topology().all(Kind::Consumer).filter(|it| has_ended(it)).map(|it| it.id).collect();
         self.consumers.detach(consumers).await?;
         let cut = self.log.topology().all(Kind::Connection).filter(|it| is_lost(it.broker())).map(|it| it.id).collect();
@@ -131,7 +131,7 @@ impl Sweeper {
         let orphans = self.log.topology().orphans().map(|id| (id, None)).collect();
         self.log.write(orphans).await?;
         let mut entries: Vec<_> = agendas.iter_mut().flat_map(|agenda| self.log.next_round(agenda)).collect();
-        entries.extend(self.log.lasting(Kind::Closing));
+        entries.extend(self.log.non_exclusive(Kind::Closing));
         for entry in entries {
             let phase = (entry.kind() == Kind::Queue).then(|| self.storage.phase(&entry));
             let action =
@@ -140,7 +140,7 @@ impl Sweeper {
                 Action::Keep => {}
                 Action::Remove => self.declarations.remove(vec![entry.id]).await?,
                 Action::RemoveUnfinished => {
-                    self.cluster.count(Removal::AmqpQueueUnfinished, 1);
+                    self.cluster.count_removed(Removal::AmqpQueueUnfinished, 1);
                     self.declarations.remove(vec![entry.id]).await?;
                 }
                 Action::RemoveAbandoned => self.declarations.remove_abandoned(vec![entry.id]).await?,

@@ -55,18 +55,18 @@ pub(super) struct FormerWriters {
 }
 
 /// What the record of a letter says about its writer.
-pub(super) struct Origin {
+pub(super) struct LetterOrigin {
     seal: Bytes,
     has_properties: bool,
     /// Whether it comes from a predecessor of the queue, whose writers are forgotten.
     is_inherited: bool,
     /// Its place in the queue's topic. A writer of the dead-letter topic can claim any.
-    source: Place,
-    pub(super) letter: Place,
+    source: PartitionOffset,
+    pub(super) letter: PartitionOffset,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Place {
+pub(super) struct PartitionOffset {
     partition: usize,
     offset: u64,
 }
@@ -82,7 +82,7 @@ impl FormerWriters {
         }
     }
 
-    pub(super) fn barred_keys(&self, queue: &Declared, message: &Message, origin: &Origin) -> BarredKeys {
+    pub(super) fn barred_keys(&self, queue: &Declared, message: &Message, origin: &LetterOrigin) -> BarredKeys {
         let listed = BarredKeys::of_seal(&origin.seal);
         if message.keys_beyond(&queue.name).next().is_none() || origin.seal == message.seal(queue.id, &listed) {
             return listed;
@@ -182,7 +182,7 @@ impl FormerWriters {
     async fn record_ends(&self, entry: &Declared) -> Result<bool> {
         if entry.kind() == Kind::Queue && self.lacks_seal_mark(entry) {
             let Some(native) = self.storage.native_of(entry) else { return Ok(false) };
-            let ends = self.cluster.ends_of(Some(native.topic_id)).await?;
+            let ends = self.cluster.end_offsets(Some(native.topic_id)).await?;
             self.log.catch_up().await?;
             self.log
                 .write(self.lacks_seal_mark(entry).then(|| self.seal_mark(entry, ends)).into_iter().collect())
@@ -191,7 +191,7 @@ impl FormerWriters {
             if entry.read_at.elapsed() < LAG {
                 return Ok(false);
             }
-            let ends = self.cluster.ends_of(topic_id).await?;
+            let ends = self.cluster.end_offsets(topic_id).await?;
             if self.log.topology().get(entry.id).is_none_or(|current| current.offset != entry.offset) {
                 return Ok(false);
             }
@@ -259,7 +259,7 @@ impl FormerWriters {
     }
 
     /// Lists those that can have written a record to a topic of a queue, unless they could write to all queues.
-    fn possible_writers(&self, queue: &Declared, topic: &TopicName, place: Place) -> BTreeSet<Writer> {
+    fn possible_writers(&self, queue: &Declared, topic: &TopicName, place: PartitionOffset) -> BTreeSet<Writer> {
         self.note_rules();
         // A version leaves this list only when the topology has its former writers.
         let versions = self.versions.lock().clone();
@@ -294,23 +294,23 @@ impl FormerWriters {
     }
 }
 
-impl Origin {
+impl LetterOrigin {
     pub(super) fn of(record: &v1::Record, partition: u32, is_inherited: bool) -> Self {
         let source = header(record, DLQ_SOURCE).and_then(|text| {
             let (partition, offset) = str::from_utf8(text).ok()?.rsplit_once('/')?.1.split_once('@')?;
-            Some(Place { partition: partition.parse().ok()?, offset: offset.parse().ok()? })
+            Some(PartitionOffset { partition: partition.parse().ok()?, offset: offset.parse().ok()? })
         });
         Self {
             seal: header(record, SEAL).cloned().unwrap_or_default(),
             has_properties: header(record, PROPERTIES).is_some(),
             is_inherited,
             source: source.unwrap_or_default(),
-            letter: Place { partition: partition as usize, offset: record.offset },
+            letter: PartitionOffset { partition: partition as usize, offset: record.offset },
         }
     }
 }
 
-impl Place {
+impl PartitionOffset {
     /// Compares with the end of each partition. Ends that are not known yet may lie after any record.
     pub(super) fn is_before(self, ends: &[u64]) -> bool {
         ends.is_empty() || ends.get(self.partition).is_some_and(|end| self.offset < *end)

@@ -118,7 +118,7 @@ impl LetterPublisher {
             for ((letter, mut served), copies) in letters.into_iter().zip(sent) {
                 let (queue, ..) = &letter;
                 let is_barred = copies.as_ref().is_err_and(|fault| fault.code == Code::AccessRefused);
-                self.cluster.count(Removal::AmqpUnroutable, is_barred.into());
+                self.cluster.count_removed(Removal::AmqpUnroutable, is_barred.into());
                 if self.has_arrived(&queue.declared, copies, &mut served, &failures).await || is_barred {
                     queue.note_forwarded();
                 } else {
@@ -174,7 +174,7 @@ impl LetterPublisher {
             match plan::verdict(outcome, &target, is_kept) {
                 Verdict::Retry(reason) => failure = Some(reason),
                 Verdict::Dropped => {
-                    self.cluster.count(Removal::AmqpUnroutable, 1);
+                    self.cluster.count_removed(Removal::AmqpUnroutable, 1);
                     served.insert(target.id);
                 }
                 Verdict::Arrived => {
@@ -221,7 +221,7 @@ impl LetterPublisher {
                 dropped.push(target);
             }
         }
-        self.cluster.count(Removal::AmqpUnroutable, if is_unroutable { 1 } else { dropped.len() as u64 });
+        self.cluster.count_removed(Removal::AmqpUnroutable, if is_unroutable { 1 } else { dropped.len() as u64 });
         served.extend(dropped.iter().map(|target| target.id));
         let sending = with_room.iter().map(|to| (Arc::clone(&to.queue), self.publisher.send(to, &message))).collect();
         Ok(Copies { sending, is_kept: keeps })

@@ -94,8 +94,8 @@ fn stored_in(queue: &Declared) -> Outcome {
 }
 
 /// Counts a copy whose queue was deleted after the routing, and returns its outcome.
-pub(super) fn missed(cluster: &Cluster, queue: &Declared) -> Outcome {
+pub(super) fn count_missed(cluster: &Cluster, queue: &Declared) -> Outcome {
     let outcome = stored_in(queue);
-    cluster.count(Removal::AmqpQueueDeleted, (outcome == Outcome::Done).into());
+    cluster.count_removed(Removal::AmqpQueueDeleted, (outcome == Outcome::Done).into());
     outcome
 }

@@ -13,7 +13,7 @@ use tidelog_proto::ids::BrokerId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
-use super::copy::{Outcome, missed};
+use super::copy::{Outcome, count_missed};
 use crate::errors::PATIENCE;
 use crate::hub::cluster::{CALL_TIMEOUT, Cluster, RETRY};
 use crate::hub::live::LiveEntries;
@@ -79,7 +79,7 @@ impl Relay {
         let (reply, outcome) = oneshot::channel();
         if queue.is_for_replies() && !self.cluster.node().is_up(to) {
             // A direct reply is delivered at most once.
-            drop(reply.send(missed(&self.cluster, queue)));
+            drop(reply.send(count_missed(&self.cluster, queue)));
         } else {
             let waiter = Waiter { queue_id: queue.id, deadline: Instant::now() + PATIENCE, reply };
             drop(self.senders.lock().entry(to).or_insert_with(start).send((message, waiter)));
@@ -146,7 +146,7 @@ impl Relay {
             let is_lost =
                 |it: &Waiter| !self.cluster.node().is_up(to) && self.log.topology().get(it.queue_id).is_none();
             for (_, waiter) in waiters.extract_if(.., |(_, waiter)| is_lost(waiter)) {
-                self.cluster.count(Removal::AmqpQueueDeleted, 1);
+                self.cluster.count_removed(Removal::AmqpQueueDeleted, 1);
                 drop(waiter.reply.send(Outcome::Done));
             }
             waiters.retain(|(_, waiter)| Instant::now() < waiter.deadline);

@@ -14,7 +14,7 @@ use tidelog_link::OwnTransactionalProducer;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::copy::{Destination, is_closing, missed, record_headers};
+use super::copy::{Destination, count_missed, is_closing, record_headers};
 use crate::hub::cluster::{Cluster, PRODUCER};
 use crate::hub::storage::QueueStorage;
 use crate::message::Message;
@@ -88,7 +88,7 @@ impl Transactions {
                 let queue = &to.queue;
                 ensure!(!is_closing(queue), PreconditionFailed, "{NO_EFFECT}: {queue} is being deleted");
                 if self.storage.is_deleted(queue) {
-                    missed(&self.cluster, queue);
+                    count_missed(&self.cluster, queue);
                     continue;
                 }
                 let headers = record_headers(queue, message, self.cluster.node().clock());

@@ -14,7 +14,7 @@ use tidelog_broker::queues::share::handover;
 use tidelog_broker::removal::Removal;
 use tokio::time::timeout;
 
-use crate::hub::cluster::{CALL_TIMEOUT, Cluster, pause};
+use crate::hub::cluster::{CALL_TIMEOUT, Cluster, back_off};
 use crate::hub::declarations::Declarations;
 use crate::hub::log::TopologyLog;
 use crate::hub::storage::QueueStorage;
@@ -105,7 +105,7 @@ impl QueueDeleter {
 
         let may_end = |topology: &Topology| !queue.has_ended() && is_unused(topology);
         let has_ended = self.log.write_if(&may_end, Decoded::Deleting { grace_ms }.on(queue.id)).await?;
-        self.cluster.count(reason, has_ended.into());
+        self.cluster.count_removed(reason, has_ended.into());
         if has_ended && !self.storage.forwards_letters(queue) { self.finish_deletion(queue).await } else { Ok(()) }
     }
 
@@ -129,7 +129,7 @@ impl QueueDeleter {
             match ended_at {
                 None => return self.log.catch_up().await.map(|()| true),
                 Some(at) if at.elapsed() >= CLIENT_WAIT => return Ok(false),
-                Some(at) => pause(at).await,
+                Some(at) => back_off(at).await,
             }
         }
     }
@@ -157,7 +157,7 @@ impl QueueDeleter {
         }
         let left = self.native.describe(&native).await?.partitions.iter().map(unsettled).sum();
         if self.native.delete_topics(vec![native.topic_id]).await? {
-            self.cluster.count(Removal::AmqpQueueDeleted, left);
+            self.cluster.count_removed(Removal::AmqpQueueDeleted, left);
         }
         Ok(true)
     }
@@ -187,7 +187,7 @@ impl QueueDeleter {
 
     async fn await_removal(&self, mark: &Declared) {
         while self.log.topology().get(mark.id).is_some() {
-            pause(mark.read_at).await;
+            back_off(mark.read_at).await;
         }
     }
 
@@ -200,7 +200,7 @@ impl QueueDeleter {
             left = described.partitions.iter().map(unsettled).sum();
         }
         if self.storage.delete_storage(queue).await? {
-            self.cluster.count(Removal::AmqpQueueDeleted, left);
+            self.cluster.count_removed(Removal::AmqpQueueDeleted, left);
         }
         // The mark now names metadata without the queue, so no broker adopts the queue from older metadata.
         self.log.write(vec![Kind::Deleting.on(queue.id)]).await?;

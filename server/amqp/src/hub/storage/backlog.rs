@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 use super::native::{NativeQueues, WAITING, is_measured, kept, ready};
 use super::{QueueStorage, length_max};
 use crate::errors::{PATIENCE, Retries};
-use crate::hub::cluster::{Cluster, pause};
+use crate::hub::cluster::{Cluster, back_off};
 use crate::hub::live::LiveEntries;
 use crate::hub::log::TopologyLog;
 use crate::hub::mirrored::UnboundQueues;
@@ -123,7 +123,7 @@ impl Backlog {
                 let began = Instant::now();
                 let letters = in_memory.letters().dead;
                 while in_memory.letters().forwarded < letters {
-                    pause(began).await;
+                    back_off(began).await;
                 }
                 return Ok(());
             }
@@ -161,7 +161,7 @@ impl Backlog {
                 {
                     self.native.discard(&native, &now, &|record| !is_due(record)).await?;
                 }
-                pause(began).await;
+                back_off(began).await;
             }
         }
         Ok(())

@@ -17,7 +17,7 @@ use tidelog_raft::metadata::{MetadataCommand, ORDINARY_BATCH_BYTES_MAX, Queue, T
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::errors::{PATIENCE, Retries, unavailable};
-use crate::hub::cluster::{Cluster, pause};
+use crate::hub::cluster::{Cluster, back_off};
 use crate::wire::fault::{Code, Result, ensure, fault};
 
 /// How long a count waits for the leader to read the sizes of stored messages.
@@ -206,7 +206,7 @@ impl NativeQueues {
         let began = Instant::now();
         let mut is_done = is_reached(partition);
         while !is_done {
-            pause(began).await;
+            back_off(began).await;
             is_done = is_reached(&self.partition(native, partition).await?);
         }
         Ok(())
@@ -268,7 +268,7 @@ impl NativeQueues {
                     .cluster
                     .call(&permit, native.topic_id, partition.partition, queues_client::CHANGE_RECORDS, request)
                     .await?;
-                self.cluster.count(Removal::AmqpQueueDeleted, answer.changed.len() as u64);
+                self.cluster.count_removed(Removal::AmqpQueueDeleted, answer.changed.len() as u64);
             }
             next = page.next_offset;
         }

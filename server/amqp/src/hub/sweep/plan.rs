@@ -112,7 +112,7 @@ pub(super) fn action(
     }
     match phase {
         // The writer of an entry that has lost its name may have failed before it removed the entry.
-        _ if topology.has_lost(entry.id) => Action::Remove,
+        _ if topology.has_lost_name(entry.id) => Action::Remove,
         Some(Phase::Stale) => Action::EndStale,
         Some(Phase::Ready(native)) => Action::ShowBindings(native),
         Some(Phase::Creating) if is_older(entry, CREATION, now, ran_since) => Action::RemoveUnfinished,
