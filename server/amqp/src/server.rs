@@ -38,7 +38,8 @@ struct AmqpListener {
 
 /// Starts the listener, which calls `services` as the broker's own client. Returns them with its service for peers.
 pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Running, Routes) {
-    let ((sender, accepted), relay) = (mpsc::unbounded_channel(), RelayService::default());
+    let (sender, accepted) = mpsc::unbounded_channel();
+    let relay = RelayService::default();
     node.plane.extensions.get_or_init(|| api::Api::new(sender.clone()));
     node.plane.extensions.get_or_init(|| RegisteredTopology(&saved::Saved));
     guard_mirrors(node);

@@ -12,7 +12,7 @@ use crate::topology::entry::Declared;
 /// The wait of a letter that was not forwarded.
 pub(super) const RETRY_MS: u32 = 5_000;
 
-/// The tasks repeat a report with each retry, so an alert ends by itself once its cause is gone.
+/// Keeps the recent reports. The tasks repeat theirs with each retry, so an alert ends once its cause is gone.
 pub(super) struct LetterAlerts {
     /// The last failure of each queue, and its time.
     stuck: Mutex<BTreeMap<String, (Instant, String)>>,

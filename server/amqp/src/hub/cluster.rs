@@ -84,6 +84,7 @@ impl Cluster {
         self.node().clock().now_ms()
     }
 
+    /// Counts messages or queues that were removed, so that every confirmed message is accounted for.
     pub(crate) fn count_removed(&self, reason: Removal, removed: u64) {
         if removed > 0 {
             self.node().plane.metrics.removed(reason, removed);
@@ -103,6 +104,7 @@ impl Cluster {
         self.metadata.clone()
     }
 
+    /// Checks whether the cluster has version 4, so that all brokers know policies and the marks that came with them.
     pub(super) fn is_upgraded(&self) -> bool {
         self.metadata.borrow().cluster_version() >= Some(ClusterVersion::FOURTH)
     }
@@ -139,6 +141,7 @@ impl Cluster {
         Some(self.node().defaults().settings(&self.metadata().topic_by_name(topic)?.configs))
     }
 
+    /// Checks whether a topic allows the longest hold, which is also the sign that AMQP has created it.
     pub(super) fn allows_hold(&self, topic: &TopicName) -> bool {
         self.settings(topic).and_then(|it| it.queue_hold_max_ms).map(Duration::from_millis) == Some(holds::LONGEST)
     }
@@ -202,6 +205,7 @@ impl Cluster {
         None
     }
 
+    /// Asks the leader of a partition for the offset after its last record.
     pub(super) async fn end_offset(&self, topic_id: TopicId, partition: u32) -> Result<u64> {
         let query = v1::ListOffsetsQuery {
             partition,
@@ -218,6 +222,7 @@ impl Cluster {
         }
     }
 
+    /// Returns the end of each partition. A missing topic has the one end 0, because no ends would mean "not known yet".
     pub(super) async fn end_offsets(&self, topic_id: Option<TopicId>) -> Result<Vec<u64>> {
         let Some(topic) = topic_id.and_then(|id| self.metadata().topic(id).cloned()) else { return Ok(vec![0]) };
         let mut ends = Vec::new();

@@ -63,6 +63,7 @@ impl ConnectionList {
         self.close_connections(permit, &listed, reason).await
     }
 
+    /// Keeps the entries of this broker's connections up to date, and closes the marked ones.
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             sleep(INTERVAL).await;

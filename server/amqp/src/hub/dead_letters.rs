@@ -86,6 +86,7 @@ impl DeadLetterForwarder {
         }
     }
 
+    /// Watches the dead-letter topics with a replica on this broker, because it may become their leader at any time.
     pub(super) async fn run(self) {
         let forwarder = &self;
         let failures = &Attempts::default();
@@ -109,6 +110,7 @@ impl DeadLetterForwarder {
                     });
                 }
             }
+
             let mut pause = std::pin::pin!(sleep(INTERVAL));
             loop {
                 tokio::select! {
@@ -145,12 +147,14 @@ impl DeadLetterForwarder {
         Ok(())
     }
 
+    /// Forwards the letters of a queue until this broker no longer leads their topic, or none has come for a while.
     async fn forward_stored(&self, queue: &Declared, failures: &Attempts) -> Result<()> {
         // A broker that is starting does not know all bindings yet.
         self.log.catch_up().await?;
         let topic = self.led_letters(queue).and_then(|topic_id| self.cluster.metadata().topic(topic_id).cloned());
         let Some(topic) = topic else { return Ok(()) };
         self.cluster.client().learn_topic(&topic.name, topic.id, 0).await?;
+
         let letters = names::dead_letters(&queue.native);
         let permits = MemberPermits {
             queue: on_queue(self.cluster.own_access(), &letters)?,
@@ -158,6 +162,7 @@ impl DeadLetterForwarder {
         };
         let mut member = self.storage.join(&permits, &letters, &topic.name, "dead-letter exchange", 0)?;
         member.request(BATCH);
+
         let place = |job: &Job| (job.record().partition, job.record().offset);
         let mut partly_served: HashMap<_, Served> = HashMap::new();
         let mut last_letter = Instant::now();
@@ -165,6 +170,7 @@ impl DeadLetterForwarder {
             if last_letter.elapsed() >= LINGER && !self.has_local_letters(queue) && !self.has_spread_letters(queue) {
                 break;
             }
+
             let mut next = timeout(4 * INTERVAL, poll_fn(|context| member.poll_next(context))).await.ok();
             let mut sent: Vec<(Job, _, _)> = Vec::new();
             while let Some((job, record)) = next.transpose().map_err(unavailable)? {
@@ -173,6 +179,7 @@ impl DeadLetterForwarder {
                 sent.push((job, copies, served));
                 next = poll_fn(|context| member.poll_next(context)).now_or_never();
             }
+
             for (job, copies, mut served) in sent {
                 if self.letter_publisher.has_arrived(queue, copies, &mut served, failures).await {
                     job.accept_nowait();
@@ -205,6 +212,7 @@ impl DeadLetterForwarder {
         let own_topic = self.storage.own_topics(queue).first().map(ToString::to_string);
         let is_inherited =
             header(&record, DLQ_TOPIC_ID).zip(own_topic).is_some_and(|(source, own)| source[..] != *own.as_bytes());
+
         // A broker that lags behind may not know the route of a new policy.
         if !self.log.is_caught_up() {
             Box::pin(self.log.catch_up()).await?;

@@ -41,7 +41,8 @@ impl Declarations {
             self.log.catch_up().await?;
         }
         let built_in = || {
-            let (exchange_type, name) = (names::built_in(&wanted.name)?.into(), wanted.name.clone());
+            let exchange_type = names::built_in(&wanted.name)?.into();
+            let name = wanted.name.clone();
             let virtual_host = wanted.virtual_host.clone();
             let entry = Entry { virtual_host, name, exchange_type, durable: true, ..Kind::Exchange.entry() };
             let exchange = Declared::new(UNWRITTEN, entry);
@@ -128,6 +129,7 @@ impl Declarations {
         Ok(())
     }
 
+    /// Writes an entry, perhaps with a mark, unless its kind has reached its limit.
     pub(super) async fn add(&self, id: Id, entry: Entry, mark: Option<Change>) -> Result<()> {
         let Limit { count, plural } = entry.kind().limit();
         let is_replaced = self.log.topology().get(id).is_some();
@@ -144,7 +146,8 @@ impl Declarations {
     /// Removes entries, and the `auto-delete` exchanges that lose their last binding with them.
     pub(super) async fn remove(&self, ids: Vec<Id>) -> Result<()> {
         ids.iter().for_each(|id| self.live.close_exclusive(*id));
-        let (mut tombstones, mut sources) = (Vec::new(), Vec::new());
+        let mut tombstones = Vec::new();
+        let mut sources = Vec::new();
         for id in ids {
             let topology = self.log.topology();
             tombstones.extend(topology.get(id).map(|_| (id, None)));

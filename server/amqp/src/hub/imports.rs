@@ -58,6 +58,7 @@ impl Imports {
         let Some(start) = incomplete.iter().map(|it| it.import_start()).min() else {
             return self.declarations.add(id, import, None).await;
         };
+
         let is_repeated = incomplete.iter().any(|it| it.id == id);
         incomplete.retain(|it| it.id != id);
         if incomplete.is_empty() || is_repeated && replaced.is_empty() {
@@ -66,6 +67,7 @@ impl Imports {
         // The caller has checked the routes only of the imports that it has seen.
         let may_replace = incomplete.iter().all(|it| replaced.contains(&it.name.as_str()));
         ensure!(may_replace, PreconditionFailed, "the import of another file has begun; wait for its end");
+
         // The new policies can end the hold of a queue before the import ends.
         self.keep_held_letters(virtual_host).await?;
         let import = Decoded::Import { fingerprint, replaced_offset: Some(start) }.in_host(virtual_host);

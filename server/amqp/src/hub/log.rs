@@ -54,6 +54,7 @@ pub(super) const CONFIGS: [(&str, &str); 5] = [
 pub(crate) struct TopologyLog {
     cluster: Arc<Cluster>,
     live: Arc<LiveEntries>,
+    /// Only [`Self::follow`] writes it.
     topology: RwLock<Topology>,
     /// A producer of its own, so that declarations do not wait behind messages.
     producer: OwnProducer,
@@ -100,6 +101,7 @@ impl TopologyLog {
         self.topology.read().named(wanted.kind(), &wanted.virtual_host, &wanted.name).cloned()
     }
 
+    /// Returns the first exchange or queue with a native name, in any virtual host, even if it has ended.
     pub(super) fn holder(&self, kind: Kind, native: &str) -> Option<Arc<Declared>> {
         self.topology.read().holder(kind, native).cloned()
     }
@@ -143,7 +145,8 @@ impl TopologyLog {
 
     /// Waits until this broker knows every change that was answered before the call, and the metadata of its writer.
     pub(crate) async fn catch_up(&self) -> Result<()> {
-        let (called, retries) = (Instant::now(), Retries::new());
+        let called = Instant::now();
+        let retries = Retries::new();
         let mut caught_up = timeout(PATIENCE, self.caught_up.lock()).await?;
         while caught_up.is_none_or(|at| at + ANNOUNCE_TIMEOUT / 2 < called) {
             let began = Instant::now();
@@ -153,8 +156,10 @@ impl TopologyLog {
             }
         }
         drop(caught_up);
+
         self.ready.get_or_init(|| ());
-        let (version, mut state) = (self.topology.read().metadata_version, self.cluster.node().metadata.state());
+        let version = self.topology.read().metadata_version;
+        let mut state = self.cluster.node().metadata.state();
         if version != self.missing_version.load(Ordering::Relaxed)
             && timeout(CALL_TIMEOUT, state.wait_for(|state| state.metadata_version().get() >= version)).await.is_err()
         {
@@ -168,10 +173,12 @@ impl TopologyLog {
         self.ready.get().is_some()
     }
 
+    /// Checks whether [`Self::catch_up`] has succeeded so recently that no answered change can be missing.
     pub(crate) fn is_caught_up(&self) -> bool {
         self.caught_up.try_lock().is_ok_and(|at| at.is_some_and(|at| at.elapsed() < ANNOUNCE_TIMEOUT / 2))
     }
 
+    /// Waits until this broker has applied all records before `end`.
     pub(crate) async fn read_to(&self, end: u64) -> Result<()> {
         let mut applied = self.applied.subscribe();
         Ok(timeout(PATIENCE, applied.wait_for(|applied| *applied >= end)).await.map(drop)?)
@@ -191,6 +198,7 @@ impl TopologyLog {
             let sent = self.producer.send(&permit, &record);
             deliveries.push(sent.ok_or_else(|| unavailable("too many changes wait"))?.map_err(unavailable)?);
         }
+
         let mut last = None;
         for delivery in deliveries {
             last = delivery.await.map_err(unavailable)?.offset;
@@ -230,6 +238,7 @@ impl TopologyLog {
         let records: Vec<_> =
             encoded.iter().map(|(key, value)| record(key, value.as_deref(), self.cluster.now_ms())).collect();
         let permit = on_topic(self.cluster.own_access(), &name())?;
+
         let mut expected = Offset::new(*self.applied.borrow());
         let began = Instant::now();
         loop {
@@ -253,17 +262,20 @@ impl TopologyLog {
     }
 
     fn encode(&self, (id, entry): Change) -> (String, Option<Vec<u8>>) {
-        let (broker_id, metadata_version) =
-            (self.cluster.me().get(), self.cluster.borrow_metadata().metadata_version().get());
+        let broker_id = self.cluster.me().get();
+        let metadata_version = self.cluster.borrow_metadata().metadata_version().get();
         (
             key_of(id),
             entry.map(|it| Entry { broker_id, time_ms: self.cluster.now_ms(), metadata_version, ..it }.encode_to_vec()),
         )
     }
 
+    /// Waits until the brokers that are up have applied a change, so that its client finds it on any of them.
     async fn announce(&self, topology_end: u64) -> Result<()> {
-        let (state, broker_id) = (self.cluster.metadata(), self.cluster.me().get());
+        let state = self.cluster.metadata();
+        let broker_id = self.cluster.me().get();
         let request = peer::RelayRequest { broker_id, request_id: new_id(), topology_end, messages: Vec::new() };
+
         let others =
             state.brokers().map(|(id, _)| id).filter(|id| *id != self.cluster.me() && self.cluster.node().is_up(*id));
         let calls: Vec<_> = others.map(|id| self.cluster.call_relay(id, &request, ANNOUNCE_TIMEOUT)).collect();
@@ -309,6 +321,7 @@ impl TopologyLog {
         }
     }
 
+    /// Applies a batch under one lock, so that no message is routed by half of it.
     fn apply(&self, records: &[ConsumedRecord]) {
         let mut topology = self.topology.write();
         let ended = topology.count(Kind::Deleting);
@@ -322,6 +335,7 @@ impl TopologyLog {
             }
         }
         topology.follow_policies();
+
         if topology.count(Kind::Deleting) > ended {
             self.ended.notify_one();
         }
@@ -329,6 +343,7 @@ impl TopologyLog {
             self.live.follow_policies(&topology);
         }
         drop(topology);
+
         for id in touched {
             self.live.notify(id);
         }

@@ -111,9 +111,11 @@ impl PolicyEditor {
                 rerouted.push(queue);
             }
         }
+
         self.attach_all(&lacking).await?;
         self.leave_routes(&rerouted).await?;
         self.log.write_together(changes).await?;
+
         // A queue may be newer than the preparation, or left over by an interrupted call.
         let (others, affected): (Vec<_>, Vec<_>) = self
             .log

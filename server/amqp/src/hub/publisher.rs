@@ -73,6 +73,7 @@ impl Publisher {
             return Ok(());
         }
         self.cluster.check_upgraded(&format!("a message above {ORDINARY_BODY_BYTES_MAX} bytes"))?;
+
         let Some(native) = self.storage.native_of(queue) else { return Ok(()) };
         let metadata = self.cluster.metadata();
         for topic_id in [native.topic_id].into_iter().chain(native.dead_letter_topic) {
@@ -98,6 +99,7 @@ impl Publisher {
             let bytes = length.bytes + message.body.len() as u64;
             (!queue.options().is_exceeded_by(messages, bytes)).then_some(Length { messages, bytes, ..length })
         };
+
         let mut length = storage.length.lock().await;
         *length = length.filter(|known| known.counted.elapsed() < COUNT_AGE_MAX).and_then(with_message);
         if length.is_none() {
@@ -115,6 +117,7 @@ impl Publisher {
         Ok(length.is_some())
     }
 
+    /// Starts to send one copy. It never waits, so the copies of a channel keep their order.
     pub(crate) fn send(&self, to: &Destination, message: &Message) -> Sending {
         let queue = &to.queue;
         if queue.exclusive && queue.broker() != self.cluster.me() {
@@ -126,6 +129,7 @@ impl Publisher {
         if !self.storage.is_open(queue) && self.storage.is_deleted(queue) {
             return Sending::Ended(count_missed(&self.cluster, queue));
         }
+
         let _counted = queue.storage.get().map(|storage| storage.reserve(&message.body));
         let headers = record_headers(queue, message, self.cluster.node().clock());
         let headers = headers.borrowed();

@@ -67,11 +67,13 @@ impl Queues {
         if let Some(queue) = self.entry_of_queue(wanted).await? {
             return Ok(self.open(&queue).await?.then_some(queue));
         }
+
         let wanted = &self.storage.with_copied_name(wanted);
         let name = names::group(&wanted.native());
         let mirrors = Arc::clone(self.cluster.metadata().mirrors());
         let resting = mirrors.resting_queue(&name).cloned();
         let Some(native) = resting.or_else(|| self.storage.adoptable(&wanted.native())) else { return Ok(None) };
+
         let id = new_id();
         let entry = Entry {
             virtual_host: wanted.virtual_host.clone(),
@@ -83,6 +85,7 @@ impl Queues {
         };
         let unclaimed = Declared::new(id, entry.clone());
         unclaimed.storage.get_or_init(|| Storage::new(self.cluster.topic_of(wanted.native()), native.topic_id, false));
+
         may_claim(&unclaimed)?;
         mirrors.check_not_resting(&name).map_err(|error| fault!(ResourceLocked, "{error}"))?;
         let created = Decoded::Created { queue_number: native.number.get(), topic_ids: &[] };
@@ -120,6 +123,7 @@ impl Queues {
             let is_outdated =
                 if has_ended { self.deleter.await_deletion(&holder).await? } else { holder.is_named_like(wanted) };
             ensure!(!is_outdated, Unavailable, "other clients keep replacing {wanted}");
+
             number += 1;
             let spare = names::spare(&wanted.virtual_host, &wanted.name, number);
             if !holder.is_named_like(wanted) {
@@ -159,6 +163,7 @@ impl Queues {
             let Some(topic) = self.cluster.metadata().topic(topic_id).map(|it| it.name.clone()) else {
                 return Ok(false);
             };
+
             // Its creator may not have attached the topic for the dead letters of a policy yet.
             if queue.options().next_exchange != queue.own_options.next_exchange {
                 self.reconciler.enforce_or_alert(queue).await?;

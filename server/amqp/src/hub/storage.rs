@@ -102,8 +102,10 @@ impl QueueStorage {
         Self { cluster: Arc::clone(cluster), live: Arc::clone(live), log: Arc::clone(log), native: Arc::clone(native) }
     }
 
+    /// Compares the entry of a stored queue with the metadata.
     pub(super) fn phase(&self, queue: &Declared) -> Phase {
-        let (state, topology) = (self.cluster.metadata(), self.log.topology());
+        let state = self.cluster.metadata();
+        let topology = self.log.topology();
         match topology.queue_number(queue.id) {
             _ if topology.mark(queue.id, Kind::Deleting).is_some() => Phase::Deleting,
             None if topology.get(queue.id).is_none() => Phase::Stale,
@@ -190,6 +192,7 @@ impl QueueStorage {
         queue.has_ended() || self.has_lost_topic(queue)
     }
 
+    /// Checks whether the topic that this broker has opened for a queue is deleted.
     pub(super) fn has_lost_topic(&self, queue: &Declared) -> bool {
         queue.storage.get().is_some_and(|it| self.cluster.borrow_metadata().topic(it.topic_id).is_none())
     }
@@ -197,7 +200,8 @@ impl QueueStorage {
     /// Creates the topics and the native queue, or applies the arguments to an existing one. Returns its number, and
     /// the IDs of its own topics.
     pub(super) async fn create_storage(&self, access: &Access, queue: &Declared) -> Result<(u32, Vec<[u8; 16]>)> {
-        let (existing, letters) = (self.cluster.native_queue(&queue.native), names::dead_letters(&queue.native));
+        let existing = self.cluster.native_queue(&queue.native);
+        let letters = names::dead_letters(&queue.native);
         let lacks_letters = existing.as_ref().is_none_or(|it| it.dead_letter_topic.is_none());
         let wants_letters = queue.own_options.next_exchange.is_some() && lacks_letters;
         let in_host = &access.in_virtual_host(&queue.virtual_host);
@@ -206,6 +210,7 @@ impl QueueStorage {
         }
         let own = self.new_topics(queue);
         let access = if own.len() > usize::from(queue.own_options.next_exchange.is_some()) { in_host } else { access };
+
         let mut configs = Vec::new();
         if existing.is_none() {
             configs = changes(
@@ -216,6 +221,7 @@ impl QueueStorage {
             configs.retain(|change| change.key != key);
             configs.extend(changes(&[(key, &value)]));
         }
+
         let mut requests = vec![v1::PutQueueRequest {
             name: queue.native.to_string(),
             topic: existing.is_none().then(|| (&TopicSelector::Name(queue.native.clone())).into()),
@@ -237,6 +243,7 @@ impl QueueStorage {
                 ..Default::default()
             });
         }
+
         // The queue of the dead letters belongs to the first, and needs no rule of its own.
         for (request, access) in requests.into_iter().zip([access, self.cluster.own_access()]) {
             put_queue(self.cluster.node(), access, request).await?;
@@ -261,6 +268,7 @@ impl QueueStorage {
                 topics.retain(|id| *id != other.topic_id && Some(*id) != other.dead_letter_topic);
             }
         }
+
         // A topic takes its queues with it, and unlike them it is named by an ID that no successor has.
         let mut has_deleted = self.native.delete_topics(topics).await?;
 
@@ -287,7 +295,8 @@ impl QueueStorage {
         purpose: &str,
         priority: i32,
     ) -> Result<ProxyMember> {
-        let (name, topic) = (queue.to_string(), topic.to_string());
+        let name = queue.to_string();
+        let topic = topic.to_string();
         let listing = QueueListing { name, topic, dead_letter_topic: None, configs: Default::default() };
         let client_id = format!("{MEMBER_PREFIX}{}", purpose.replace(char::is_control, " "));
         self.cluster.client().join(permits, listing, client_id, priority).map_err(unavailable)
@@ -320,6 +329,7 @@ impl QueueStorage {
             published: sum(|it| it.end_offset),
             delivered: sum(|it| it.accepted) + unacknowledged,
         };
+
         let mut samples = queue.samples.lock();
         let is_first = samples.is_empty();
         if samples.last().is_none_or(|last| last.at.elapsed() >= SAMPLE_INTERVAL) {
@@ -335,9 +345,12 @@ impl QueueStorage {
             return Ok(self.live.exclusive(queue.id).map_or(0, |it| it.purge()));
         };
         let native = self.ready(queue)?;
-        let (described, mut purged) = (self.native.describe(&native).await?, 0);
+        let described = self.native.describe(&native).await?;
+
+        let mut purged = 0;
         for partition in described.partitions.into_iter().filter(|it| ready(it) > 0) {
-            let (mut next, mut retries) = (Some(partition.first_unsettled_offset), Retries::new());
+            let mut next = Some(partition.first_unsettled_offset);
+            let mut retries = Retries::new();
             // A seek takes one step. But it also discards records that are not ready, and repeats those that a member
             // has settled meanwhile.
             if described.members.is_empty() && partition.acquired + partition.dead + partition.delayed == 0 {
@@ -345,18 +358,28 @@ impl QueueStorage {
                 let count =
                     ready(&partition).min(partition.end_offset.saturating_sub(partition.first_unsettled_offset));
                 let count = count.min(length_max(queue, &native));
-                let (queue, offset, partition) = (queue.native.to_string(), partition.end_offset, partition.partition);
-                let request = v1::SeekQueueRequest { queue, partition, offset };
-                let sought =
-                    self.cluster.call(permit, storage.topic_id, partition, queues_client::SEEK_QUEUE, request).await;
+                let request = v1::SeekQueueRequest {
+                    queue: queue.native.to_string(),
+                    partition: partition.partition,
+                    offset: partition.end_offset,
+                };
+                let sought = self
+                    .cluster
+                    .call(permit, storage.topic_id, partition.partition, queues_client::SEEK_QUEUE, request)
+                    .await;
                 if sought.is_ok() {
-                    (next, purged) = (None, purged + count);
+                    next = None;
+                    purged += count;
                 }
             }
             while let Some(from) = next {
                 match self.native.purge_page(permit, queue.native.to_string(), storage.topic_id, &partition, from).await
                 {
-                    Ok((count, rest)) => (next, purged, retries) = (rest, purged + count, Retries::new()),
+                    Ok((count, rest)) => {
+                        next = rest;
+                        purged += count;
+                        retries = Retries::new();
+                    }
                     Err(fault) => retries.after(fault).await?,
                 }
             }

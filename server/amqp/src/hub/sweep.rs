@@ -121,8 +121,10 @@ impl Sweeper {
         self.cluster.count_removed(Removal::AmqpQueueExpired, expired as u64);
         self.declarations.remove(queues).await?;
         self.cluster.count_removed(Removal::AmqpQueueLost, lost as u64);
+
         let consumers = self.log.topology().all(Kind::Consumer).filter(|it| has_ended(it)).map(|it| it.id).collect();
         self.consumers.detach(consumers).await?;
+
         let cut = self.log.topology().all(Kind::Connection).filter(|it| is_lost(it.broker())).map(|it| it.id).collect();
         self.declarations.remove(cut).await
     }
@@ -130,6 +132,7 @@ impl Sweeper {
     async fn sweep_unused(&self, agendas: &mut [Agenda; 2]) -> Result<()> {
         let orphans = self.log.topology().orphans().map(|id| (id, None)).collect();
         self.log.write(orphans).await?;
+
         let mut entries: Vec<_> = agendas.iter_mut().flat_map(|agenda| self.log.next_round(agenda)).collect();
         entries.extend(self.log.non_exclusive(Kind::Closing));
         for entry in entries {

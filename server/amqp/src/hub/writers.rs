@@ -87,6 +87,7 @@ impl FormerWriters {
         if message.keys_beyond(&queue.name).next().is_none() || origin.seal == message.seal(queue.id, &listed) {
             return listed;
         }
+
         // A message from before the seals has only the check of the queue's owner, as it had when it was published.
         let is_before_seals = match self.log.topology().decoded_mark(queue.id, Kind::Sealed) {
             Some(Decoded::Sealed { ends, .. }) => origin.source.is_before(ends),
@@ -99,6 +100,7 @@ impl FormerWriters {
             writers.extend(self.possible_writers(queue, &source, origin.source));
         }
         let security = self.cluster.security();
+
         let host = queue.virtual_host.as_str();
         BarredKeys::of(message.keys_beyond(&queue.name).filter(|key| {
             let topic = self.storage.topic_of_key(host, key);

@@ -95,6 +95,7 @@ impl LetterPublisher {
                 _ = dead.recv_many(&mut received, BATCH) => received.drain(..).map(|it| (it, Served::new())).collect(),
                 () = sleep_until(retry_at), if !failed.is_empty() => std::mem::take(&mut failed),
             };
+
             let mut sent = Vec::new();
             for ((queue, item, reason), served) in &mut letters {
                 let access = queue.session.rights.access("basic.publish");
@@ -112,6 +113,7 @@ impl LetterPublisher {
                 let letter = Letter::new(item.message.clone(), reason, route);
                 sent.push(self.forward(declared, letter, &barred, served).await);
             }
+
             if failed.is_empty() {
                 retry_at = Instant::now() + Duration::from_millis(RETRY_MS.into());
             }
@@ -182,6 +184,7 @@ impl LetterPublisher {
                 }
             }
         }
+
         let Some(error) = failure else { return true };
         self.alerts.report(queue, &error);
         if let Some(letters) = failures.count() {
@@ -202,11 +205,13 @@ impl LetterPublisher {
             Box::pin(self.log.catch_up()).await?;
         }
         ensure!(!self.imports.awaits_import(queue), PreconditionFailed, "{}", self.imports.awaited_import(queue));
+
         let keeps = letter.is_kept;
         let (message, mut targets) = self.letter_router.route_letter(queue, letter, barred).await?;
         // The routing may have seen the first bindings of an import that has begun meanwhile.
         ensure!(!self.imports.awaits_import(queue), PreconditionFailed, "{}", self.imports.awaited_import(queue));
         ensure!(!(keeps && targets.is_empty()), NotFound, "no queue is bound for them");
+
         let is_unroutable = targets.is_empty() && served.is_empty();
         targets.retain(|target| !served.contains(&target.id));
         let mut dropped: Vec<_> = targets.extract_if(.., |target| message.would_circle(&target.name)).collect();
@@ -221,6 +226,7 @@ impl LetterPublisher {
                 dropped.push(target);
             }
         }
+
         self.cluster.count_removed(Removal::AmqpUnroutable, if is_unroutable { 1 } else { dropped.len() as u64 });
         served.extend(dropped.iter().map(|target| target.id));
         let sending = with_room.iter().map(|to| (Arc::clone(&to.queue), self.publisher.send(to, &message))).collect();

@@ -83,6 +83,7 @@ impl LetterRouter {
         dead.delay_ms = 0;
         // Only a record of another protocol can still have this header.
         dead.set_header("BCC", None);
+
         for route in &letter.routes {
             let mut message = Message { exchange: route.exchange.clone(), ..dead.clone() };
             if let Some(key) = &route.key {
@@ -93,6 +94,7 @@ impl LetterRouter {
                 let is_barred = barred(&Route::default(), &self.storage.topic_of_key(host, key), Some(host)).is_some();
                 message.barred_keys = Some(BarredKeys::of(is_barred.then_some(key.as_str())));
             }
+
             let mut barred_keys = message.barred_keys.take().unwrap_or_default();
             // A message may return to a queue that it has been in.
             barred_keys.remove(&queue.name);
@@ -166,6 +168,7 @@ impl LetterRouter {
             refusal.map_or(Ok(()), |reason| Err(Code::AccessRefused.because(&reason)))
         };
         let host = queue.virtual_host.as_str();
+
         let targets = match self.router.route(host, message, &|target| check(target.topic(), None)).await {
             Err(fault) if fault.code == Code::NotFound => {
                 self.metrics.unroutable.inc();
@@ -173,6 +176,7 @@ impl LetterRouter {
             }
             routed => routed?,
         };
+
         if !route.exchange.is_empty() {
             if targets.is_empty()
                 && let Some(reason) = self.unbound.missing_bindings(host)

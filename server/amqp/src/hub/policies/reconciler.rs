@@ -58,6 +58,7 @@ impl PolicyReconciler {
         }
     }
 
+    /// Completes, on the leader of `__amqp`, what the broker that has changed a policy has left undone.
     pub(in crate::hub) async fn run(self: Arc<Self>) {
         let failures = Attempts::default();
         let mut agenda = Agenda::new(Kind::Queue);
@@ -108,6 +109,7 @@ impl PolicyReconciler {
         if self.storage.is_deleted(queue) { Ok(()) } else { altered }
     }
 
+    /// Gives a queue its dead-letter topic, its limits and the record of its route, in that order.
     pub(super) async fn enforce_policies(&self, queue: &Declared) -> Result<()> {
         // A queue that has lost its expiry must not count as expired when it gets the next.
         if queue.options().expires_ms.is_none() && self.log.topology().is_marked_dormant(queue.id) {

@@ -71,6 +71,7 @@ impl Relay {
         let delay_ms = delay_ms.try_into().unwrap_or(u32::MAX);
         let message =
             RelayedMessage { queue_id: queue.id, exchange, routing_key: key, properties, body, delay_ms, deaths };
+
         let start = || {
             let (sender, waiting) = mpsc::unbounded_channel();
             self.cluster.home().spawn(Arc::clone(self).relay_all(to, waiting));
@@ -123,7 +124,8 @@ impl Relay {
         while let mut next @ Some(_) = waiting.recv().await {
             let mut request =
                 RelayRequest { broker_id: self.cluster.me().get(), request_id: new_id(), ..Default::default() };
-            let (mut replies, mut bytes) = (Vec::new(), 0);
+            let mut replies = Vec::new();
+            let mut bytes = 0;
             while let Some((message, reply)) = next {
                 bytes += prost::Message::encoded_len(&message) + OVERHEAD_BYTES;
                 request.messages.push(message);

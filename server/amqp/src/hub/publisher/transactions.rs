@@ -79,6 +79,7 @@ impl Transactions {
                 started.insert(self.cluster.client().transactional_producer(PRODUCER, id, timeout).await?)
             }
         };
+
         let transaction = producer.begin().await?;
         let mut queues = Vec::new();
         let mut deliveries = Vec::new();
@@ -101,6 +102,7 @@ impl Transactions {
         for of_member in jobs {
             transaction.accept(of_member).await?;
         }
+
         queues.sort_unstable_by_key(|queue: &&Declared| queue.id);
         queues.dedup_by_key(|queue| queue.id);
         // An error drops the transaction, which aborts it.

@@ -40,7 +40,8 @@ impl Consumers {
 
     /// Registers a consumer of a stored queue. Of two that exclude each other, the first in the log stays.
     pub(crate) async fn attach(&self, queue: &Declared, entry: Entry, signal: &Arc<Signal>) -> Result<Lease> {
-        let (lease, is_exclusive) = (self.live.lease(signal), entry.exclusive);
+        let lease = self.live.lease(signal);
+        let is_exclusive = entry.exclusive;
         let is_excluded = || {
             let topology = self.log.topology();
             let mut earlier = topology.of(queue.id, Kind::Consumer).take_while(|other| other.id != lease.id);
@@ -61,7 +62,8 @@ impl Consumers {
 
     /// Removes consumers, and the `auto-delete` queues that lose their last one.
     pub(crate) async fn detach(&self, consumers: Vec<Id>) -> Result<()> {
-        let (mut changes, mut queues) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut queues = Vec::new();
         for id in consumers {
             let topology = self.log.topology();
             let Some(queue) = topology.get(id).and_then(|it| topology.get(it.target)) else { continue };

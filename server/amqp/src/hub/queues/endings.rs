@@ -76,10 +76,12 @@ impl QueueDeleter {
         if queue.exclusive {
             return self.declarations.remove(vec![queue.id]).await.map(|()| messages);
         }
+
         let unshared =
             Box::pin(handover::before_deletion(self.cluster.node(), self.cluster.own_access(), queue.native.as_str()))
                 .await;
         unshared.map_err(|error| fault!(PreconditionFailed, "{}", error.message))?;
+
         if if_empty {
             // A publish is either confirmed before the mark, and counted now, or not confirmed.
             self.log.write(vec![Kind::Closing.on(queue.id)]).await?;
@@ -144,6 +146,7 @@ impl QueueDeleter {
         if self.declarations.find_exchange(&exchange).await?.is_some() || !self.backlog.has_letters(queue).await? {
             return Ok(false);
         }
+
         let Some(native) = self.storage.native_of(queue) else { return Ok(!self.cluster.has_topic(&queue.native)) };
         let is_shared = self.cluster.metadata().queues().any(|other| {
             other.number != native.number
@@ -155,6 +158,7 @@ impl QueueDeleter {
         {
             return Ok(false);
         }
+
         let left = self.native.describe(&native).await?.partitions.iter().map(unsettled).sum();
         if self.native.delete_topics(vec![native.topic_id]).await? {
             self.cluster.count_removed(Removal::AmqpQueueDeleted, left);
@@ -202,6 +206,7 @@ impl QueueDeleter {
         if self.storage.delete_storage(queue).await? {
             self.cluster.count_removed(Removal::AmqpQueueDeleted, left);
         }
+
         // The mark now names metadata without the queue, so no broker adopts the queue from older metadata.
         self.log.write(vec![Kind::Deleting.on(queue.id)]).await?;
         self.declarations.remove(vec![queue.id]).await

@@ -134,7 +134,8 @@ impl NativeQueues {
 
     /// Describes all partitions.
     pub(in crate::hub) async fn describe(&self, native: &Queue) -> Result<v1::DescribeQueueResponse> {
-        let (mut all, retries) = (v1::DescribeQueueResponse::default(), Retries::new());
+        let mut all = v1::DescribeQueueResponse::default();
+        let retries = Retries::new();
         loop {
             let name = &native.name;
             self.check_exists(native)?;

@@ -72,12 +72,14 @@ impl QueueExpiry {
                 _ = changes.changed() => {}
                 () = self.log.queue_ended() => {}
             }
+
             let Some(watched) = changes.borrow().filter(|_| self.log.leads_topology()) else {
                 running.clear();
                 endings.clear();
                 agenda = Agenda::new(Kind::Queue);
                 continue;
             };
+
             for queue in self.log.next_round(&mut agenda) {
                 let topology = self.log.topology();
                 if let Some(wait) = plan::time_to_end(&topology, &queue, watched, Instant::now()) {
@@ -86,6 +88,7 @@ impl QueueExpiry {
                 if topology.mark(queue.id, Kind::Deleting).is_some_and(|mark| mark.read_at.elapsed() > SLOW_DELETION) {
                     self.alerts.report(&queue, "the queue is deleted, and keeps its topics until they are forwarded");
                 }
+
                 let may_end = queue.has_ended()
                     || topology.is_abandoned(queue.id)
                     || self.has_expired(&topology, &queue, watched);
