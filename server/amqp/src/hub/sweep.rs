@@ -78,7 +78,7 @@ impl Sweeper {
             let is_leader = self.log.leads_topology() && self.log.catch_up().await.is_ok();
             watched.send_replace(observations.add(self.round(is_leader)));
 
-            let is_lost = |id| observations.is_lost(id, node.is_up(id));
+            let is_lost = |id| observations.is_lost(id, || node.is_up(id));
             let mut result = self.sweep_connections(&is_lost).await;
             if is_leader {
                 let agendas = agendas.get_or_insert_with(|| [Kind::Exchange, Kind::Queue].map(Agenda::new));

@@ -94,8 +94,8 @@ impl Observations {
     }
 
     /// Checks whether this broker may remove the entries of another. `is_up` decides for one that the metadata lacks.
-    pub(super) fn is_lost(&self, id: BrokerId, is_up: bool) -> bool {
-        self.is_leader && self.last_up.get(&id).map_or(!is_up, |up| self.watched.until - *up >= OFFLINE)
+    pub(super) fn is_lost(&self, id: BrokerId, is_up: impl FnOnce() -> bool) -> bool {
+        self.is_leader && self.last_up.get(&id).map_or_else(|| !is_up(), |up| self.watched.until - *up >= OFFLINE)
     }
 }
 
@@ -183,14 +183,14 @@ mod tests {
         let mut observations = Observations::new(start);
         let mut is_lost_at = |second| {
             observations.add(round(start + SECOND * second));
-            observations.is_lost(OTHER, false)
+            observations.is_lost(OTHER, || false)
         };
 
         assert_eq!([0, 4, 8, 10].map(&mut is_lost_at), [false, false, false, true]);
         assert_eq!([15, 19, 23, 25].map(&mut is_lost_at), [false, false, false, true]);
 
         observations.add(Round { is_leader: false, ..round(start + SECOND * 26) });
-        assert!(!observations.is_lost(BrokerId::new(9), false));
+        assert!(!observations.is_lost(BrokerId::new(9), || false));
     }
 
     #[test]
