@@ -23,48 +23,48 @@ use tidelog_raft::queues::{
 use tokio::time::Instant;
 
 mod admission;
+mod available;
+mod cache;
 mod changes;
-mod copied;
 mod duplicates;
 mod expiry;
+mod isolated;
 mod keys;
-mod lanes;
 mod length;
-mod loaded;
 mod locks;
 mod lost_time;
 mod message_ids;
+mod mirrored;
 mod operations;
 mod removals;
 mod saved;
 mod sizes;
 mod status;
-mod suspects;
-mod tally;
 #[cfg(test)]
 mod tests;
 mod tracked;
 mod transactions;
+mod unread;
 
-use copied::Copied;
-use expiry::Waits;
+use available::AvailableRecords;
+use cache::RecordCache;
+use expiry::Expiry;
+use isolated::IsolatedRecords;
 use keys::Keys;
-use lanes::Lanes;
 use length::is_waiting;
-use loaded::Loaded;
 pub(crate) use locks::{Outcome, Settled};
 pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
+use mirrored::MirroredRecords;
 pub(crate) use operations::{Changed, CleanUp, DeadRecord};
-use sizes::{Sizes, is_weighed};
-use suspects::Suspects;
-use tally::Tally;
-use tracked::{Decision, Step, Tracked};
+use sizes::{Sizes, counts_bytes};
+use tracked::{Decision, Tracked, Update};
 pub(crate) use tracked::{Holder, Notice, Now, Ticket};
+use unread::UnreadCounts;
 
 /// How long the leader keeps a record lock only in memory before committing it. If the member settles the record
 /// sooner, the lock is never written to the log.
-const LOCK_VOLATILE_FOR: Duration = Duration::from_millis(50);
+const LOCK_COMMIT_DELAY: Duration = Duration::from_millis(50);
 
 /// How long a new leader pauses deliveries, so that members can first report the records that they still hold from the
 /// previous leader.
@@ -106,13 +106,13 @@ pub(crate) struct Dispatcher {
     /// How many tracked and parked records count towards `length_max`. Reflects uncommitted decisions.
     length: usize,
     sizes: Sizes,
-    tally: Tally,
-    copied: Copied,
+    unread_counts: UnreadCounts,
+    mirrored: MirroredRecords,
     /// False while the size limit of the state keeps the queue from reading.
     may_grow: bool,
-    available: Lanes,
-    suspects: Suspects,
-    loaded: Loaded,
+    available: AvailableRecords,
+    isolated: IsolatedRecords,
+    cache: RecordCache,
     keys: Keys,
     message_ids: MessageIds,
     /// The deadlines of records, earliest first: when a committed lock expires, or when a waiting record becomes
@@ -126,7 +126,7 @@ pub(crate) struct Dispatcher {
     /// memory.
     has_overdue: bool,
     paused_until: Option<Instant>,
-    waits: Waits,
+    expiry: Expiry,
     /// The records that an operator has settled, until that is committed.
     discarded: BTreeSet<Offset>,
     notices: Vec<Notice>,
@@ -141,18 +141,18 @@ pub(crate) struct Dispatcher {
     superseded: BTreeSet<u64>,
     /// The locks that are not committed yet, as (delivery time, offset, lock ID), oldest first. Entries are removed
     /// lazily, so some of these locks have already ended.
-    volatile: VecDeque<(Instant, Offset, u64)>,
+    uncommitted: VecDeque<(Instant, Offset, u64)>,
 
     /// The updates of the replicated state that are not committed yet, oldest first.
-    steps: VecDeque<Step>,
+    updates: VecDeque<Update>,
     /// The ticket (sequence number) of the last update that was committed.
     done: Ticket,
-    /// The change that is being committed, if any: how many entries of `steps` it covers, and when it was proposed.
+    /// The change that is being committed, if any: how many entries of `updates` it covers, and when it was proposed.
     in_flight: Option<(usize, Instant)>,
-    /// The highest frontier that a `Step::Pass` has requested. Below the frontier, a record counts as settled unless
+    /// The highest frontier that a `Update::Frontier` has requested. Below the frontier, a record counts as settled unless
     /// the replicated state lists it.
-    passed: Offset,
-    /// The offset to seek to, if a seek was requested. It is proposed once everything in `steps` is committed.
+    requested_frontier: Offset,
+    /// The offset to seek to, if a seek was requested. It is proposed once everything in `updates` is committed.
     seek: Option<Offset>,
     /// The old outcomes, results and message IDs that the next commit removes from the replicated state.
     forget: Forget,
@@ -187,12 +187,12 @@ impl Dispatcher {
             scheduled: 0,
             length: summary.delayed.len() + summary.blocked.len(),
             sizes: Sizes::default(),
-            tally: Tally::default(),
-            copied: Copied::default(),
+            unread_counts: UnreadCounts::default(),
+            mirrored: MirroredRecords::default(),
             may_grow: true,
-            available: Lanes::default(),
-            suspects: Suspects::default(),
-            loaded: Loaded::default(),
+            available: AvailableRecords::default(),
+            isolated: IsolatedRecords::default(),
+            cache: RecordCache::default(),
             keys: Keys::default(),
             message_ids: state.message_ids.iter().copied().collect(),
             timers: BTreeSet::new(),
@@ -200,18 +200,18 @@ impl Dispatcher {
             woken: Ticket::default(),
             has_overdue: false,
             paused_until: (may_be_held && !earlier_locks.is_empty()).then(|| now.instant + ADOPTION_PAUSE),
-            waits: Waits::default(),
+            expiry: Expiry::default(),
             discarded: BTreeSet::new(),
             notices: Vec::new(),
             in_transactions: BTreeMap::new(),
             earlier_locks,
             last_lock,
             superseded: BTreeSet::new(),
-            volatile: VecDeque::new(),
-            steps: VecDeque::new(),
+            uncommitted: VecDeque::new(),
+            updates: VecDeque::new(),
             done: Ticket::default(),
             in_flight: None,
-            passed: summary.frontier,
+            requested_frontier: summary.frontier,
             seek: None,
             forget: Forget::default(),
             dead: BTreeMap::new(),
@@ -231,7 +231,7 @@ impl Dispatcher {
             dispatcher.keys.block(RecordOrder::from_bits(order), offset);
             dispatcher.unblock(RecordOrder::from_bits(order), now);
         }
-        dispatcher.weigh_blocked();
+        dispatcher.size_blocked();
         dispatcher
     }
 
@@ -239,18 +239,18 @@ impl Dispatcher {
     pub(crate) fn configure(&mut self, policy: Arc<QueuePolicy>, retention: Option<Duration>) {
         if policy != self.policy {
             // Discard the cached records, because their expiry and other `Terms` were computed from the old configs.
-            self.loaded.clear();
+            self.cache.clear();
         }
         if policy.filter != self.policy.filter
             || policy.dedup_window != self.policy.dedup_window
             || !policy.limits_unread()
         {
-            self.tally = Tally::default();
+            self.unread_counts = UnreadCounts::default();
         }
         let limited_bytes = self.policy.length_bytes_max.is_some();
         (self.policy, self.retention) = (policy, retention);
         if self.policy.length_bytes_max.is_some() != limited_bytes {
-            self.weigh_blocked();
+            self.size_blocked();
         }
     }
 
@@ -276,7 +276,7 @@ impl Dispatcher {
     /// Returns when the dispatcher must next run, if no event occurs before then.
     pub(crate) fn next_due(&self, now: Now) -> Option<Instant> {
         let timer = self.timers.first().map(|(due, _)| *due);
-        let volatile = self.volatile.front().map(|(since, ..)| *since + LOCK_VOLATILE_FOR);
+        let volatile = self.uncommitted.front().map(|(since, ..)| *since + LOCK_COMMIT_DELAY);
         let delayed = self.next_delayed_ms.filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
         let commit = self.commit_due().filter(|due| *due > now.instant);
         [timer, volatile, self.paused_until, delayed, commit, self.next_expiry(now)].into_iter().flatten().min()
@@ -286,7 +286,7 @@ impl Dispatcher {
     fn track(&mut self, offset: Offset, state: UnsettledRecord) -> &mut Tracked {
         self.keys.activate(state.order);
         let is_new = !self.is_parked(offset);
-        let arrived = self.waits.arrived.filter(|_| is_new);
+        let arrived = self.expiry.arrived.filter(|_| is_new);
         self.length += usize::from(is_new);
         let value_bytes = self.sizes.unpark(offset);
         self.records.entry(offset).insert_entry(Tracked { arrived, value_bytes, ..Tracked::new(state) }).into_mut()
@@ -333,7 +333,7 @@ impl Dispatcher {
         self.available.remove(offset, record);
         record.state.order = order;
         self.keys.activate(order);
-        if record.state.phase == RecordPhase::Available && !record.is_pending && !self.suspects.is_waiting(offset) {
+        if record.state.phase == RecordPhase::Available && !record.is_pending && !self.isolated.is_waiting(offset) {
             self.available.insert(offset, record);
         }
     }
@@ -343,9 +343,9 @@ impl Dispatcher {
         let Some(record) = self.records.get_mut(&offset) else { return };
         record.is_pending = false;
         record.set_waiting(is_waiting(record.state.phase), &mut self.length);
-        self.sizes.set(offset, record, is_weighed(&record.state));
+        self.sizes.set(offset, record, counts_bytes(&record.state));
         match record.state.phase {
-            RecordPhase::Available if record.is_suspect && !self.suspects.admit(offset) => {}
+            RecordPhase::Available if record.is_isolated && !self.isolated.admit(offset) => {}
             RecordPhase::Available => self.available.insert(offset, record),
             RecordPhase::Locked { is_detached: true, .. } => record.timer = Some(now.instant + self.policy.lock),
             // An earlier leader issued this lock. It expires unless the member reconnects and reports it in time.
@@ -369,14 +369,14 @@ impl Dispatcher {
 
     /// Removes a record from `available`, `timers` and `dead`, and takes it away from the member that holds it, if any.
     fn leave(&mut self, offset: Offset) -> Option<&mut Tracked> {
-        if let Some((next, record)) = self.suspects.remove(offset).and_then(|next| self.records.get_key_value(&next)) {
+        if let Some((next, record)) = self.isolated.remove(offset).and_then(|next| self.records.get_key_value(&next)) {
             self.available.insert(*next, record);
         }
         let record = self.records.get_mut(&offset)?;
         match record.state.phase {
             RecordPhase::Available => {
                 self.available.remove(offset, record);
-                self.loaded.take(offset);
+                self.cache.take(offset);
             }
             RecordPhase::Dead { number, .. } => drop(self.dead.remove(&number)),
             RecordPhase::Locked { .. }
@@ -405,18 +405,18 @@ impl Dispatcher {
             Decision::Delay(_) | Decision::Block => true,
         };
         record.set_waiting(waits, &mut self.length);
-        let has_weight = match &decision {
+        let counts_bytes = match &decision {
             Decision::End(..) | Decision::Delay(_) => false,
-            Decision::Keep(state, _) => is_weighed(state),
+            Decision::Keep(state, _) => counts_bytes(state),
             Decision::Block => true,
         };
-        self.sizes.set(offset, record, has_weight);
+        self.sizes.set(offset, record, counts_bytes);
         let order = record.state.order;
         if matches!(decision, Decision::Block) {
             self.keys.block(order, offset);
             self.keys.deactivate(order);
         }
-        self.steps.push_back(Step::Record { offset, is_read: offset < self.position, decision: Some(decision) });
+        self.updates.push_back(Update::Record { offset, is_read: offset < self.position, decision: Some(decision) });
     }
 
     /// Decides that a record is settled.
@@ -431,7 +431,7 @@ impl Dispatcher {
     }
 
     /// Marks a record for the dead-letter topic, without counting a failed delivery attempt.
-    fn kill(&mut self, offset: Offset, cause: FailureCause, reason: Option<Arc<str>>) {
+    fn dead_letter(&mut self, offset: Offset, cause: FailureCause, reason: Option<Arc<str>>) {
         let Some(state) = self.records.get(&offset).map(|record| record.state) else { return };
         let (attempts, previous) = (state.attempts, state.last_failure);
         let failure = Failure { offset, attempts, cause, member: None, reason, previous };

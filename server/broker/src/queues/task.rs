@@ -306,7 +306,7 @@ impl QueueTask {
         numbers.iter().for_each(|number| self.resume_waiters(*number, now));
         for led in self.led.values_mut() {
             led.dispatcher.note_time(now);
-            led.dispatcher.attend(!self.members.is_empty());
+            led.dispatcher.note_members(!self.members.is_empty());
             led.dispatcher.run_timers(now);
             led.follow_log_start();
         }

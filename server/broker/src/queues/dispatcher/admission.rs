@@ -9,7 +9,7 @@ use tidelog_raft::ConfirmedTime;
 use tidelog_raft::queues::{Delay, Ending, FailureCause, MessageId, RecordPhase, UnsettledRecord};
 
 use super::expiry::{CONFIRMATION_INTERVAL, DISPUTE_INTERVAL};
-use super::{Decision, Dispatcher, Now, Step};
+use super::{Decision, Dispatcher, Now, Update};
 use crate::queues::record::{QueuedRecord, Terms, delay_max, millis};
 
 /// A queue keeps reading the log until this many records are available for delivery. It does so without members too, so
@@ -23,11 +23,11 @@ const READ_RECORDS: usize = 4096;
 const WOKEN_WHEN_FULL: usize = 64;
 
 /// The dispatcher stops reading the log while this many updates are uncommitted, which bounds its memory.
-const STEPS_MAX: usize = 4096;
+const UPDATES_MAX: usize = 4096;
 
 /// The dispatcher commits its read position at the latest after this many offsets. That commit lists every unsettled
 /// record in between, so this limit bounds its size.
-const UNPASSED_MAX: u64 = 16_384;
+const FRONTIER_LAG_MAX: u64 = 16_384;
 
 /// Maximum number of records whose content is reloaded from the log in one read.
 const RELOAD_MAX: usize = 256;
@@ -47,17 +47,17 @@ impl Dispatcher {
     /// Returns how many new records the dispatcher wants to read from the log. Returns 0 if enough records are
     /// available, or if a limit is reached.
     pub(crate) fn wanted(&self, has_members: bool) -> usize {
-        let is_short = self.available.len() < READ_AHEAD && !self.loaded.is_full();
+        let is_short = self.available.len() < READ_AHEAD && !self.cache.is_full();
         let reads_ahead = self.policy.has_priority || self.policy.limits_length() || is_short;
         // Overdue records are older than unread ones, and go first. A queue with a maximum length must read to count.
         let yields = self.has_overdue && (!self.policy.limits_length() || self.available.len() < READ_AHEAD);
-        let is_busy = self.steps.len() >= STEPS_MAX || yields || self.seek.is_some();
+        let is_busy = self.updates.len() >= UPDATES_MAX || yields || self.seek.is_some();
         if is_busy || self.policy.is_restoring || !(reads_ahead || self.available.len() == 0) {
             return 0;
         }
         // The queue may have to pass many delayed, blocked or filtered records before it finds a deliverable one. Use
         // large reads then, even without members.
-        let is_scanning = !self.steps.is_empty() || self.policy.filter.is_some();
+        let is_scanning = !self.updates.is_empty() || self.policy.filter.is_some();
         let batch = if has_members || is_scanning { READ_RECORDS } else { READ_AHEAD };
         // If enough records are available, wait until there is room for many more. Even a read of one record decodes a
         // whole batch.
@@ -85,11 +85,11 @@ impl Dispatcher {
     pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
         let (from, mut skipped) = (self.position, 0);
         self.position = from.max(next_offset);
-        if self.waits.is_following {
-            self.waits.arrived = Some(now.instant);
+        if self.expiry.is_following {
+            self.expiry.arrived = Some(now.instant);
         }
         if self.policy.limits_length() {
-            self.copied.note(&records);
+            self.mirrored.note(&records);
         }
         let blocking = self
             .records
@@ -103,10 +103,10 @@ impl Dispatcher {
                 self.admit_one(record, now);
             }
         }
-        self.tally.advance(self.position);
+        self.unread_counts.advance(self.position);
         blocking.into_iter().for_each(|offset| self.enter(offset, now));
-        if self.position.get() - self.passed.max(self.committed.frontier).get() >= UNPASSED_MAX {
-            self.pass(self.position, 0);
+        if self.position.get() - self.requested_frontier.max(self.committed.frontier).get() >= FRONTIER_LAG_MAX {
+            self.advance_frontier(self.position, 0);
         }
         skipped
     }
@@ -115,7 +115,7 @@ impl Dispatcher {
         let (offset, order) = (Offset::new(record.content.offset), record.terms.order);
         let id = record.terms.message_id.map(|(hash, append_ms)| MessageId { offset, append_ms, hash });
         let first = id.and_then(|id| self.message_ids.add(id, millis(self.policy.dedup_window)));
-        self.tally.remove(offset, record.terms.value_bytes);
+        self.unread_counts.remove(offset, record.terms.value_bytes);
         // Most records lie behind all tracked ones, and need no search.
         if self.records.last_key_value().is_some_and(|(last, _)| offset <= *last) && self.records.contains_key(&offset)
         {
@@ -136,21 +136,21 @@ impl Dispatcher {
             self.hold_back(offset, obstacle, now);
         } else {
             self.enter(offset, now);
-            self.loaded.offer(record);
+            self.cache.offer(record);
         }
     }
 
     /// Queues an update that advances the frontier. Below the frontier, a record counts as settled unless the
     /// replicated state lists it.
-    pub(super) fn pass(&mut self, frontier: Offset, missed: u64) {
-        self.passed = self.passed.max(frontier);
-        self.steps.push_back(Step::Pass { frontier, missed });
+    pub(super) fn advance_frontier(&mut self, frontier: Offset, missed: u64) {
+        self.requested_frontier = self.requested_frontier.max(frontier);
+        self.updates.push_back(Update::Frontier { frontier, missed });
     }
 
     /// Returns the offsets of records whose content must be reloaded from the log: the next record to deliver, and some
     /// that follow it. Empty if the content of the next record is in memory.
     pub(crate) fn unloaded(&self) -> Vec<Offset> {
-        let is_missing = |offset: &Offset| self.loaded.get(*offset).is_none();
+        let is_missing = |offset: &Offset| self.cache.get(*offset).is_none();
         if self.available.next().filter(is_missing).is_none() {
             return Vec::new();
         }
@@ -163,24 +163,24 @@ impl Dispatcher {
 
     /// Frees the cached content of all records except the next one, whose expiry the dispatcher watches.
     pub(crate) fn unload(&mut self) {
-        self.loaded.keep_only(self.available.next());
+        self.cache.keep_only(self.available.next());
     }
 
     /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
-    pub(crate) fn attend(&mut self, has_members: bool) {
-        self.waits.has_members = has_members;
+    pub(crate) fn note_members(&mut self, has_members: bool) {
+        self.expiry.has_members = has_members;
         if !has_members {
-            self.loaded.hollow();
-        } else if self.loaded.is_hollow {
-            self.loaded.clear();
+            self.cache.strip_content();
+        } else if self.cache.is_stripped {
+            self.cache.clear();
         }
     }
 
     /// Caches the content of records that were reloaded from the log. An entry is `None` if the log no longer has the
     /// record.
     pub(crate) fn load(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
-        if self.loaded.is_full() {
-            self.loaded.clear();
+        if self.cache.is_full() {
+            self.cache.clear();
         }
         for (offset, record) in records {
             let known = self.records.get(&offset);
@@ -188,7 +188,7 @@ impl Dispatcher {
                 match record {
                     Some(record) => {
                         self.learn_step(offset, record.terms.priority_step);
-                        self.loaded.offer(record);
+                        self.cache.offer(record);
                     }
                     None if offset < self.log_start => self.end(offset, Ending::Missed),
                     None => self.end(offset, Ending::Compacted),
@@ -212,7 +212,7 @@ impl Dispatcher {
     pub(super) fn next_deliverable(&mut self, now: Now) -> Option<Offset> {
         loop {
             let offset = self.available.next()?;
-            match self.obstacle(offset, &self.records.get(&offset)?.state, &self.loaded.get(offset)?.terms, now) {
+            match self.obstacle(offset, &self.records.get(&offset)?.state, &self.cache.get(offset)?.terms, now) {
                 Some(obstacle) => self.hold_back(offset, obstacle, now),
                 None => return Some(offset),
             }
@@ -266,7 +266,7 @@ impl Dispatcher {
         if is_reset {
             return None;
         }
-        if let Some(obstacle) = self.expiry(offset, state, terms, now) {
+        if let Some(obstacle) = self.check_expiry(offset, state, terms, now) {
             return Some(obstacle);
         }
         if offset < self.evict_below {
@@ -274,7 +274,7 @@ impl Dispatcher {
         }
         let due_ms = terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
         // A step back of the time must not make delays too long.
-        if due_ms - now.ms.max(self.waits.last_append_ms) > millis(delay_max(self.retention, &self.policy)) {
+        if due_ms - now.ms.max(self.expiry.last_append_ms) > millis(delay_max(self.retention, &self.policy)) {
             if now.confirmed.is_none() {
                 return Some(Obstacle::Unconfirmed);
             }
@@ -289,7 +289,7 @@ impl Dispatcher {
         // if it has none of these.
         let can_park = |state: &UnsettledRecord| state.order.key().is_none() && state.lock_id == 0;
         match obstacle {
-            Obstacle::Dead(cause, reason) => self.kill(offset, cause, reason),
+            Obstacle::Dead(cause, reason) => self.dead_letter(offset, cause, reason),
             Obstacle::Expired(time) => self.expire(offset, time),
             Obstacle::Unconfirmed => self.set_aside(offset, now.instant + CONFIRMATION_INTERVAL),
             Obstacle::Disputed => self.set_aside(offset, now.instant + DISPUTE_INTERVAL),

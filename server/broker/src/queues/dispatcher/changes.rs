@@ -1,4 +1,4 @@
-//! Batches the dispatcher's pending updates (steps) into changes to the replicated state. Once a change is committed,
+//! Batches the dispatcher's pending updates into changes to the replicated state. Once a change is committed,
 //! applies it to the dispatcher.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use tidelog_raft::queues::{
     UnsettledRecord,
 };
 
-use super::{Decision, Dispatcher, LOCK_BLOCK, Now, Step, Ticket, next_delayed_ms};
+use super::{Decision, Dispatcher, LOCK_BLOCK, Now, Ticket, Update, next_delayed_ms};
 
 /// Pending updates are batched into one log entry until its estimated size reaches this limit.
 const CHANGE_BYTES_MAX: usize = 256 * 1024;
@@ -23,7 +23,7 @@ impl Dispatcher {
     /// Returns a ticket that covers all decisions made so far. Pass it to `is_committed` to learn when they are
     /// durable.
     pub(crate) fn ticket(&self) -> Ticket {
-        Ticket(self.done.0 + self.steps.len() as u64)
+        Ticket(self.done.0 + self.updates.len() as u64)
     }
 
     /// Checks whether all decisions up to a ticket are committed.
@@ -33,7 +33,7 @@ impl Dispatcher {
 
     /// Returns the next change to commit, if there is one. Returns `None` while the previous change is in flight.
     pub(crate) fn next_change(&mut self, now: Now) -> Option<QueueChange> {
-        if self.in_flight.is_some() || (self.steps.is_empty() && self.seek.is_none()) {
+        if self.in_flight.is_some() || (self.updates.is_empty() && self.seek.is_none()) {
             return None;
         }
         let QueueSummary { version, frontier, .. } = self.committed;
@@ -48,7 +48,7 @@ impl Dispatcher {
             dead_letter_writer: self.new_writer,
             ..QueueChange::default()
         };
-        if let Some(offset) = self.seek.filter(|_| self.steps.is_empty()) {
+        if let Some(offset) = self.seek.filter(|_| self.updates.is_empty()) {
             self.in_flight = Some((0, now.instant));
             return Some(QueueChange {
                 frontier: offset,
@@ -56,16 +56,16 @@ impl Dispatcher {
                 ..change
             });
         }
-        let taken = self.collect_steps(&mut change);
+        let taken = self.collect_updates(&mut change);
         change.message_ids = self.message_ids.within(frontier..change.frontier);
-        change.forget = self.take_forget(taken == self.steps.len());
+        change.forget = self.take_forget(taken == self.updates.len());
         self.in_flight = Some((taken, now.instant));
         Some(change)
     }
 
     /// Commits where a queue without state starts, so that the next leader does not choose a later offset.
     pub(crate) fn commit_start(&mut self) {
-        self.pass(self.committed.frontier, 0);
+        self.advance_frontier(self.committed.frontier, 0);
     }
 
     /// Checks whether the change in flight is a seek. After its commit, a new dispatcher must replace this one.
@@ -89,7 +89,9 @@ impl Dispatcher {
         self.done.0 += taken as u64;
         let mut keys = Vec::new();
         for _ in 0..taken {
-            let Some(Step::Record { offset, decision: Some(decision), .. }) = self.steps.pop_front() else { continue };
+            let Some(Update::Record { offset, decision: Some(decision), .. }) = self.updates.pop_front() else {
+                continue;
+            };
             decided(offset);
             self.discarded.remove(&offset);
             if let Decision::Keep(state, failure) = decision {
@@ -112,20 +114,20 @@ impl Dispatcher {
             }
         }
         keys.into_iter().for_each(|order| self.unblock(order, now));
-        if self.steps.is_empty() {
-            self.steps.shrink_to(1024);
+        if self.updates.is_empty() {
+            self.updates.shrink_to(1024);
         }
     }
 
     /// Adds the oldest pending updates to `change`, up to its size limit. Returns how many it added.
-    fn collect_steps(&self, change: &mut QueueChange) -> usize {
+    fn collect_updates(&self, change: &mut QueueChange) -> usize {
         let (mut unsettled, mut settled, mut untracked) = (BTreeMap::new(), Vec::new(), Vec::new());
         let (mut taken, mut bytes) = (0, 0);
-        while let Some(step) = self.steps.get(taken).filter(|_| bytes < CHANGE_BYTES_MAX) {
+        while let Some(update) = self.updates.get(taken).filter(|_| bytes < CHANGE_BYTES_MAX) {
             taken += 1;
-            let (offset, is_read, decision) = match step {
-                Step::Record { offset, is_read, decision } => (*offset, *is_read, decision),
-                Step::Pass { frontier, missed } => {
+            let (offset, is_read, decision) = match update {
+                Update::Record { offset, is_read, decision } => (*offset, *is_read, decision),
+                Update::Frontier { frontier, missed } => {
                     (change.frontier, change.missed) = (change.frontier.max(*frontier), *missed);
                     break;
                 }
@@ -171,7 +173,7 @@ impl Dispatcher {
         // A record below the frontier counts as settled unless the replicated state lists it. So the change must list
         // every unsettled record between the old frontier and the new one.
         for (offset, record) in self.records.range(self.committed.frontier..change.frontier) {
-            // A record with an ending, or a parked one, stays so until its own step is committed.
+            // A record with an ending, or a parked one, stays so until its own update is committed.
             let is_listed = || self.committed.ending(*offset).is_some() || self.is_parked(*offset);
             if untracked.binary_search(offset).is_err() && !is_listed() {
                 unsettled.entry(*offset).or_insert_with(|| record.state);
@@ -185,7 +187,7 @@ impl Dispatcher {
     }
 
     /// Returns which old outcomes, results and message IDs the next change removes from the replicated state.
-    fn take_forget(&mut self, has_all_steps: bool) -> Option<Forget> {
+    fn take_forget(&mut self, has_all_updates: bool) -> Option<Forget> {
         let excess = |map: &OffsetMap, max: usize| {
             let first_kept = map.len().checked_sub(max).and_then(|over| map.iter().nth(over + max / 10));
             first_kept.map_or(Offset::ZERO, |(offset, _)| offset)
@@ -195,7 +197,7 @@ impl Dispatcher {
         forget.results_below = forget.results_below.max(excess(&self.committed.results, RESULTS_MAX));
         // Remove expired message IDs only if this change includes all pending decisions, because one of them may drop a
         // duplicate. If the ID were removed and that decision lost, the next leader would deliver the duplicate.
-        if has_all_steps {
+        if has_all_updates {
             forget.ids_below = self.message_ids.remove_forgotten();
         }
         (forget != Forget::default()).then_some(forget)

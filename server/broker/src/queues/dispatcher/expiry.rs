@@ -44,7 +44,7 @@ const DRIFT_MAX_MS: i64 = 2000;
 
 /// What a dispatcher knows about the reasons for which its records have waited.
 #[derive(Debug, Default)]
-pub(super) struct Waits {
+pub(super) struct Expiry {
     pub(super) lost: LostTime,
     /// Whether the queue has members on this broker.
     pub(super) has_members: bool,
@@ -71,23 +71,23 @@ pub(super) struct Waits {
 
 impl Dispatcher {
     /// Continues with the time that the partition has lost before this dispatcher.
-    pub(crate) fn inherit(&mut self, lost: LostTime) {
-        self.waits.lost = lost;
+    pub(crate) fn inherit_lost_time(&mut self, lost: LostTime) {
+        self.expiry.lost = lost;
     }
 
     /// Adds a period in which this broker did not run, or the partition had no majority or could not be read.
-    pub(crate) fn note_standstill(&mut self, period: Range<Instant>) {
-        self.waits.lost.add(period);
+    pub(crate) fn note_outage(&mut self, period: Range<Instant>) {
+        self.expiry.lost.add(period);
     }
 
     /// Returns the lost time for the next dispatcher.
     pub(crate) fn lost_time(&self) -> LostTime {
-        self.waits.lost.clone()
+        self.expiry.lost.clone()
     }
 
     /// Gives the members of the previous leader time to reach this one.
     pub(crate) fn await_members(&mut self, now: Now) {
-        let waits = &mut self.waits;
+        let waits = &mut self.expiry;
         waits.outage = Some(waits.lost.note_takeover(now.instant)..now.instant);
         let has_had_demand = std::mem::take(&mut waits.lost.has_had_demand);
         let wait = if waits.lost.is_unstable(now.instant) && !has_had_demand { UNSTABLE_WAIT } else { MEMBERS_AWAITED };
@@ -96,21 +96,21 @@ impl Dispatcher {
 
     /// Notes the time that the cluster has lost, and the append time of the partition's last entry.
     pub(crate) fn note_cluster_time(&mut self, cluster: Option<RunningTime>, last_append_ms: i64) {
-        self.waits.cluster = cluster;
-        self.waits.last_append_ms = last_append_ms;
+        self.expiry.cluster = cluster;
+        self.expiry.last_append_ms = last_append_ms;
     }
 
     /// Notes whether the queue has a topic for dead letters. Without one, it drops expired records.
     pub(crate) fn note_dead_letter_topic(&mut self, has_dead_letter_topic: bool) {
-        self.waits.has_dead_letter_topic = has_dead_letter_topic;
+        self.expiry.has_dead_letter_topic = has_dead_letter_topic;
     }
 
     /// Notes the time, and follows a jump.
     pub(crate) fn note_time(&mut self, now: Now) {
-        let Some(last) = self.waits.last_now.replace(now) else { return };
+        let Some(last) = self.expiry.last_now.replace(now) else { return };
         if now.ms < last.ms {
             // The cached records were read by a clock that was ahead.
-            self.loaded.start_lifetimes_by(now.ms);
+            self.cache.start_lifetimes_by(now.ms);
         }
         if now.ms_at(last.instant).saturating_sub(last.ms) > DRIFT_MAX_MS {
             self.advance_timers(now);
@@ -132,9 +132,9 @@ impl Dispatcher {
     pub(crate) fn note_demand(&mut self, is_wanted: bool, now: Now) {
         let is_wanted = is_wanted && !self.policy.is_paused;
         // A member without room may only be waiting for the commit of its settlements.
-        let is_attended = is_wanted || self.waits.has_members && !self.policy.is_paused;
+        let is_attended = is_wanted || self.expiry.has_members && !self.policy.is_paused;
         let is_interrupted = self.paused_until.is_some() || is_attended && self.is_interrupted(now);
-        let waits = &mut self.waits;
+        let waits = &mut self.expiry;
         waits.wanted_since = is_wanted.then(|| waits.wanted_since.unwrap_or(now.instant));
         waits.members_awaited_until.take_if(|until| is_wanted || *until <= now.instant);
         let is_lost = is_interrupted || waits.members_awaited_until.is_some();
@@ -148,11 +148,17 @@ impl Dispatcher {
 
     /// Notes whether the dispatcher is ready to read, and whether the log has records that it has not read.
     pub(crate) fn note_reading(&mut self, is_ready: bool, has_unread: bool) {
-        self.waits.is_following = is_ready && (self.waits.is_following || !has_unread);
+        self.expiry.is_following = is_ready && (self.expiry.is_following || !has_unread);
     }
 
     /// Returns the obstacle for a record whose time is over, or seems so.
-    pub(super) fn expiry(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
+    pub(super) fn check_expiry(
+        &self,
+        offset: Offset,
+        state: &UnsettledRecord,
+        terms: &Terms,
+        now: Now,
+    ) -> Option<Obstacle> {
         let is_over = |ms| self.expires_ms(offset, state, terms, Now { ms, ..now }).is_some_and(|end_ms| end_ms <= ms);
         if let Some(time) = now.confirmed.filter(|time| is_over(time.ms())) {
             let is_by_ttl = self.end_of_lifetime(offset, state, terms, now).is_some_and(|end_ms| end_ms <= time.ms());
@@ -170,10 +176,10 @@ impl Dispatcher {
     }
 
     fn end_of_lifetime(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
-        let lifetime = terms.lifetime.filter(|_| !self.waits.lost.is_ongoing())?;
+        let lifetime = terms.lifetime.filter(|_| !self.expiry.lost.is_ongoing())?;
         let end_ms = self.end_of(lifetime, self.records.get(&offset).and_then(|record| record.arrived), now);
         // If a member has been waiting since before that end, only the queue has kept the record from it.
-        let is_owed = self.waits.wanted_since.is_some_and(|since| now.ms_at(since) < end_ms)
+        let is_owed = self.expiry.wanted_since.is_some_and(|since| now.ms_at(since) < end_ms)
             && state.attempts == 0
             && state.releases == 0
             && terms.deliver_ms < Some(end_ms)
@@ -182,12 +188,12 @@ impl Dispatcher {
     }
 
     /// Returns the lost time of the cluster, if it matters because expired records are dropped.
-    fn guarding_time(&self) -> Option<&RunningTime> {
-        self.waits.cluster.as_ref().filter(|_| self.policy.drops_expired || !self.waits.has_dead_letter_topic)
+    fn cluster_time(&self) -> Option<&RunningTime> {
+        self.expiry.cluster.as_ref().filter(|_| self.policy.drops_expired || !self.expiry.has_dead_letter_topic)
     }
 
     fn is_disputed(&self, deadline_ms: i64, now_ms: i64) -> bool {
-        self.guarding_time().is_some_and(|time| time.disputed(now_ms).any(|lost| lost.contains(&deadline_ms)))
+        self.cluster_time().is_some_and(|time| time.disputed(now_ms).any(|lost| lost.contains(&deadline_ms)))
     }
 
     /// Drops or dead-letters a record that has expired by the given time.
@@ -195,7 +201,7 @@ impl Dispatcher {
         if self.policy.drops_expired {
             self.end(offset, Ending::Expired);
         } else {
-            self.kill(offset, FailureCause::Expired, None);
+            self.dead_letter(offset, FailureCause::Expired, None);
         }
     }
 
@@ -210,24 +216,24 @@ impl Dispatcher {
     pub(super) fn next_expiry(&self, now: Now) -> Option<Instant> {
         let expires_ms = self.available.next().and_then(|offset| {
             let state = self.records.get(&offset).map(|record| &record.state).filter(|it| !it.order.is_reset())?;
-            self.expires_ms(offset, state, &self.loaded.get(offset)?.terms, now)
+            self.expires_ms(offset, state, &self.cache.get(offset)?.terms, now)
         });
         let expiry =
             expires_ms.map(|ms| if ms > now.ms { now.wake_at(ms) } else { now.instant + CONFIRMATION_INTERVAL });
-        let ends = [expiry, self.waits.members_awaited_until, self.waits.catch_up_until];
+        let ends = [expiry, self.expiry.members_awaited_until, self.expiry.catch_up_until];
         ends.into_iter().flatten().filter(|end| *end > now.instant).min()
     }
 
     fn end_of(&self, Lifetime { from_ms, ttl }: Lifetime, arrived: Option<Instant>, now: Now) -> i64 {
         let after = |from_ms: i64, span: Duration| {
-            let of_cluster = self.guarding_time().into_iter().flat_map(|time| time.lost_between(from_ms, now.ms));
-            let lost: Periods = self.waits.lost.ending_after(from_ms, now).chain(of_cluster).collect();
+            let of_cluster = self.cluster_time().into_iter().flat_map(|time| time.lost_between(from_ms, now.ms));
+            let lost: Periods = self.expiry.lost.ending_after(from_ms, now).chain(of_cluster).collect();
             lost.after(from_ms, span)
         };
         let own_end_ms = after(arrived.map_or(from_ms, |arrived| from_ms.max(now.ms_at(arrived))), ttl);
         // An outage revives no record that had expired before it.
         let was_alive = |outage: &&Range<Instant>| own_end_ms > now.ms_at(outage.start) - millis(FAILURE_UNNOTICED);
-        let outage = self.waits.outage.as_ref().filter(was_alive);
+        let outage = self.expiry.outage.as_ref().filter(was_alive);
         outage.map_or(own_end_ms, |outage| after(now.ms_at(outage.end), ttl.min(FAILURE_UNNOTICED)).max(own_end_ms))
     }
 }

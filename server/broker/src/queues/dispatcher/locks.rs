@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::expiry::CONFIRMATION_INTERVAL;
 use super::tracked::Lease;
-use super::{Decision, Dispatcher, Holder, LOCK_VOLATILE_FOR, Notice, Now, Step};
+use super::{Decision, Dispatcher, Holder, LOCK_COMMIT_DELAY, Notice, Now, Update};
 use crate::queues::record::QueuedRecord;
 
 /// How many times a record can be released before further releases count as failed attempts. The limit keeps a record
@@ -71,7 +71,7 @@ impl Dispatcher {
     /// Locks the next record for a member. Returns the record and its new state.
     pub(crate) fn acquire(&mut self, holder: &Arc<Holder>, now: Now) -> Option<(Box<QueuedRecord>, UnsettledRecord)> {
         let offset = self.next_deliverable(now).filter(|_| !self.is_paused(now))?;
-        let (content, record) = (self.loaded.take(offset)?, self.records.get_mut(&offset)?);
+        let (content, record) = (self.cache.take(offset)?, self.records.get_mut(&offset)?);
         self.available.remove(offset, record);
         self.available.count_delivery(self.policy.has_strict_priority);
         self.last_lock += 1;
@@ -86,7 +86,7 @@ impl Dispatcher {
         record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
         // The lock's expiry timer is registered only when the lock is committed. Most records are settled sooner and
         // never need one.
-        self.volatile.push_back((now.instant, offset, self.last_lock));
+        self.uncommitted.push_back((now.instant, offset, self.last_lock));
         Some((content, record.state))
     }
 
@@ -170,7 +170,7 @@ impl Dispatcher {
             }
             _ => return Settled::Already,
         };
-        let has_survived = held_ms.is_some() && outcome != Outcome::Unseen && (record.losses > 0 || record.is_suspect);
+        let has_survived = held_ms.is_some() && outcome != Outcome::Unseen && (record.losses > 0 || record.is_isolated);
         let member = || Some(Arc::clone(&holder.member_id));
         match outcome {
             Outcome::Accept { result } => {
@@ -190,11 +190,11 @@ impl Dispatcher {
                 self.release_to(offset, RecordPhase::Waiting { due_ms: now.due_after(delay) });
             }
             Outcome::Retry { delay, reason } => self.fail(offset, FailureCause::Retry, (member(), reason), delay, now),
-            Outcome::Reject { reason } if held_ms.is_none() => self.kill(offset, FailureCause::Rejected, reason),
+            Outcome::Reject { reason } if held_ms.is_none() => self.dead_letter(offset, FailureCause::Rejected, reason),
             Outcome::Reject { reason } => self.fail(offset, FailureCause::Rejected, (member(), reason), None, now),
         }
         if has_survived {
-            self.clear_suspicion(offset);
+            self.clear_losses(offset);
         }
         Settled::Pending { held_ms }
     }
@@ -214,11 +214,11 @@ impl Dispatcher {
         self.commit_locks(|_| true);
     }
 
-    /// Does the work that is due at `now`: commits locks older than `LOCK_VOLATILE_FOR`, ends expired locks, and makes
+    /// Does the work that is due at `now`: commits locks older than `LOCK_COMMIT_DELAY`, ends expired locks, and makes
     /// waiting records available once they are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
         self.paused_until.take_if(|until| *until <= now.instant);
-        self.commit_locks(|since| since + LOCK_VOLATILE_FOR <= now.instant);
+        self.commit_locks(|since| since + LOCK_COMMIT_DELAY <= now.instant);
         while let Some((_, offset)) = self.timers.first().copied().filter(|(due, _)| *due <= now.instant) {
             self.timers.pop_first();
             let Some(record) = self.records.get_mut(&offset) else { continue };
@@ -254,11 +254,11 @@ impl Dispatcher {
 
     /// Schedules a record's lock to be committed.
     pub(super) fn commit_lock(&mut self, offset: Offset) {
-        self.steps.push_back(Step::Record { offset, is_read: offset < self.position, decision: None });
+        self.updates.push_back(Update::Record { offset, is_read: offset < self.position, decision: None });
     }
 
     fn commit_locks(&mut self, is_due: impl Fn(Instant) -> bool) {
-        while let Some((since, offset, lock_id)) = self.volatile.front().copied() {
+        while let Some((since, offset, lock_id)) = self.uncommitted.front().copied() {
             let held = self.records.get_mut(&offset);
             if let Some(record) = held.filter(|record| record.state.lock_id == lock_id && record.lease.is_some()) {
                 if !is_due(since) {
@@ -267,7 +267,7 @@ impl Dispatcher {
                 self.timers.insert((*record.timer.get_or_insert(since + self.policy.lock), offset));
                 self.commit_lock(offset);
             }
-            self.volatile.pop_front();
+            self.uncommitted.pop_front();
         }
     }
 

@@ -88,7 +88,7 @@ impl Dispatcher {
                 return Changed::Full;
             }
             if !self.unpark(offset) {
-                self.tally.remove(offset, terms.map_or(0, |terms| terms.value_bytes));
+                self.unread_counts.remove(offset, terms.map_or(0, |terms| terms.value_bytes));
                 self.track(offset, UnsettledRecord::default());
             }
         }
@@ -104,7 +104,7 @@ impl Dispatcher {
             (RecordAction::Cancel, _) => self.end(offset, Ending::Cancelled),
             (RecordAction::DeadLetter, _) => {
                 self.notify(offset, false);
-                self.kill(offset, FailureCause::Rejected, Some("dead-lettered by an operator".into()));
+                self.dead_letter(offset, FailureCause::Rejected, Some("dead-lettered by an operator".into()));
             }
             _ => {
                 self.notify(offset, false);
@@ -157,7 +157,7 @@ impl Dispatcher {
     pub(super) fn restart(&mut self, offset: Offset) {
         // Assign a fresh lock ID that no member holds, so that late outcomes of earlier deliveries are rejected.
         self.last_lock += 1;
-        self.clear_suspicion(offset);
+        self.clear_losses(offset);
         let state = UnsettledRecord { lock_id: self.last_lock, ..UnsettledRecord::default() };
         self.decide(offset, Decision::Keep(state, None));
     }
@@ -183,7 +183,7 @@ impl Dispatcher {
     }
 
     /// Settles the dead records with a number below `end`: they are in the dead-letter topic, or there is none.
-    pub(crate) fn copied(&mut self, end: u64) {
+    pub(crate) fn settle_dead_letters(&mut self, end: u64) {
         for offset in self.dead.range(..end).map(|(_, offset)| *offset).collect::<Vec<_>>() {
             let has_key = self.records.get(&offset).is_some_and(|record| record.state.order.key().is_some());
             let may_have_key = self.policy.orders_by_key && offset >= self.position;
@@ -220,16 +220,16 @@ impl Dispatcher {
 
     pub(crate) fn set_writer(&mut self, writer: DeadLetterWriter) {
         self.new_writer = Some(writer);
-        self.pass(Offset::ZERO, 0);
+        self.advance_frontier(Offset::ZERO, 0);
     }
 
     /// Forgets the oldest message IDs if the IDs outnumber the unsettled records. Call this when the state's size limit
     /// prevents further reads. Otherwise the IDs alone would stall the queue until they expire.
     pub(crate) fn make_room(&mut self) {
         let unsettled = self.records.len() + self.committed.delayed.len() + self.committed.blocked.len();
-        if unsettled < self.message_ids.len() && self.available.len() == 0 && self.steps.is_empty() {
+        if unsettled < self.message_ids.len() && self.available.len() == 0 && self.updates.is_empty() {
             self.message_ids.forget_oldest();
-            self.pass(self.position, 0);
+            self.advance_frontier(self.position, 0);
         }
     }
 
@@ -257,7 +257,7 @@ impl Dispatcher {
         let frontier = next_tracked.map_or(self.position, |(offset, _)| self.position.min(*offset));
         let forgets = self.forget != Forget::default() || self.message_ids.has_forgotten();
         if forgets || frontier > self.committed.frontier {
-            self.pass(frontier, 0);
+            self.advance_frontier(frontier, 0);
         }
     }
 
@@ -268,7 +268,7 @@ impl Dispatcher {
         self.log_start = log_start;
         self.miss_below(log_start);
         let (end, room) =
-            (log_start.max(self.evict_below), EVICTING_MAX.saturating_sub(self.steps.len() + self.dead.len()));
+            (log_start.max(self.evict_below), EVICTING_MAX.saturating_sub(self.updates.len() + self.dead.len()));
         if end == Offset::ZERO || self.seek.is_some() {
             return;
         }
@@ -286,7 +286,7 @@ impl Dispatcher {
             match self.records.get(&offset).map(|record| record.state.phase) {
                 Some(RecordPhase::Blocking) => self.end_dead(offset),
                 _ if offset < log_start => self.end(offset, Ending::Missed),
-                _ => self.kill(offset, FailureCause::Retention, None),
+                _ => self.dead_letter(offset, FailureCause::Retention, None),
             }
         }
     }
@@ -296,9 +296,9 @@ impl Dispatcher {
         if self.position < end {
             let missed = self.unread(end);
             self.position = end;
-            self.tally.forget(|offsets| offsets.start < end);
+            self.unread_counts.forget(|offsets| offsets.start < end);
             self.forget.endings_below = self.forget.endings_below.max(end);
-            self.pass(end, missed);
+            self.advance_frontier(end, missed);
         }
     }
 }

@@ -3,7 +3,7 @@
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::{Ending, FailureCause, RecordPhase, UnsettledRecord};
 
-use super::{Decision, Dispatcher, Step};
+use super::{Decision, Dispatcher, Update};
 use crate::removal::Removal;
 
 impl Dispatcher {
@@ -14,15 +14,15 @@ impl Dispatcher {
         if let Some(target) = self.seek.filter(|_| self.is_seeking()) {
             return count(Removal::JobDiscarded, self.unsettled_below(target));
         }
-        for step in self.steps.iter().take(taken) {
-            match step {
-                Step::Pass { missed, .. } => count(Removal::JobMissed, *missed),
-                Step::Record { offset, decision: Some(decision), .. } => {
+        for update in self.updates.iter().take(taken) {
+            match update {
+                Update::Frontier { missed, .. } => count(Removal::JobMissed, *missed),
+                Update::Record { offset, decision: Some(decision), .. } => {
                     if let Some(removal) = self.removal(*offset, decision, has_dead_letter_topic) {
                         count(removal, 1);
                     }
                 }
-                Step::Record { decision: None, .. } => {}
+                Update::Record { decision: None, .. } => {}
             }
         }
     }

@@ -22,7 +22,7 @@ pub(super) struct Sizes {
 }
 
 /// Checks whether a record in this state is ready or in backoff.
-pub(super) const fn is_weighed(state: &UnsettledRecord) -> bool {
+pub(super) const fn counts_bytes(state: &UnsettledRecord) -> bool {
     match state.phase {
         RecordPhase::Available => true,
         RecordPhase::Waiting { .. } => state.lock_id != 0,
@@ -32,23 +32,23 @@ pub(super) const fn is_weighed(state: &UnsettledRecord) -> bool {
 
 impl Sizes {
     /// Adds a record to the total, or removes it.
-    pub(super) fn set(&mut self, offset: Offset, record: &mut Tracked, is_weighed: bool) {
-        if std::mem::replace(&mut record.is_weighed, is_weighed) == is_weighed {
+    pub(super) fn set(&mut self, offset: Offset, record: &mut Tracked, counts_bytes: bool) {
+        if std::mem::replace(&mut record.counts_bytes, counts_bytes) == counts_bytes {
             return;
         }
-        self.weigh(offset, record.value_bytes, is_weighed);
+        self.count(offset, record.value_bytes, counts_bytes);
     }
 
     /// Adds a blocked record that is not tracked.
     pub(super) fn park(&mut self, offset: Offset, value_bytes: Option<u32>) {
         self.blocked.insert(offset, value_bytes);
-        self.weigh(offset, value_bytes, true);
+        self.count(offset, value_bytes, true);
     }
 
     /// Removes such a record, and returns its size if known.
     pub(super) fn unpark(&mut self, offset: Offset) -> Option<u32> {
         let value_bytes = self.blocked.remove(&offset)?;
-        self.weigh(offset, value_bytes, false);
+        self.count(offset, value_bytes, false);
         value_bytes
     }
 
@@ -63,8 +63,8 @@ impl Sizes {
         self.blocked.iter().map(|(offset, value_bytes)| (*offset, *value_bytes))
     }
 
-    fn weigh(&mut self, offset: Offset, value_bytes: Option<u32>, is_weighed: bool) {
-        match (value_bytes, is_weighed) {
+    fn count(&mut self, offset: Offset, value_bytes: Option<u32>, counts_bytes: bool) {
+        match (value_bytes, counts_bytes) {
             (Some(bytes), true) => self.bytes += u64::from(bytes),
             (Some(bytes), false) => self.bytes -= u64::from(bytes),
             (None, true) => drop(self.unknown.insert(offset)),
@@ -73,10 +73,10 @@ impl Sizes {
     }
 
     pub(super) fn learn(&mut self, offset: Offset, record: &mut Tracked, value_bytes: u32) {
-        let is_weighed = record.is_weighed;
+        let counts_bytes = record.counts_bytes;
         self.set(offset, record, false);
         record.value_bytes = Some(value_bytes);
-        self.set(offset, record, is_weighed);
+        self.set(offset, record, counts_bytes);
     }
 
     /// Lists the next records whose sizes must be read.

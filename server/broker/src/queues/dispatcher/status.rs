@@ -25,8 +25,9 @@ impl Dispatcher {
     pub(crate) fn bytes(&self) -> (usize, usize) {
         let (maps, records, ids) = (self.committed.bytes(), self.records.len(), self.message_ids.len());
         let encoded = maps + records * RECORD_BYTES.0 + ids * MESSAGE_ID_BYTES.0;
-        let for_limits = self.tally.id_count() * MESSAGE_ID_BYTES.1 + self.sizes.parked().len() * PARKED_SIZE_BYTES;
-        (encoded, for_limits + maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.loaded.bytes())
+        let for_limits =
+            self.unread_counts.id_count() * MESSAGE_ID_BYTES.1 + self.sizes.parked().len() * PARKED_SIZE_BYTES;
+        (encoded, for_limits + maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.cache.bytes())
     }
 
     /// Returns a record's status, and the index of the log entry that stores its last failure. `terms` is `None` if the

@@ -127,7 +127,7 @@ pub(super) struct Tracked {
     /// How many deliveries have ended without an outcome, and without counting as a failed attempt.
     pub(super) losses: u8,
     /// Whether `losses` has reached the number at which the record may be crashing its members.
-    pub(super) is_suspect: bool,
+    pub(super) is_isolated: bool,
     /// Whether the record only waits for its delivery time, and so counts in `Dispatcher::scheduled`.
     pub(super) is_scheduled: bool,
     /// Whether the record counts in `Dispatcher::length`.
@@ -135,7 +135,7 @@ pub(super) struct Tracked {
     /// The size of the value, once this dispatcher has read the record.
     pub(super) value_bytes: Option<u32>,
     /// Whether that size counts towards `length_bytes_max`.
-    pub(super) is_weighed: bool,
+    pub(super) counts_bytes: bool,
     /// The order within the priority. It is not replicated, and is 0 until the record is read. So an unread record comes
     /// first, is read, and then moves to its place.
     pub(super) priority_step: u8,
@@ -157,11 +157,11 @@ impl Tracked {
             state,
             is_pending: false,
             losses: 0,
-            is_suspect: false,
+            is_isolated: false,
             is_scheduled: false,
             is_waiting: true,
             value_bytes: None,
-            is_weighed: false,
+            counts_bytes: false,
             priority_step: 0,
             rank: i64::MAX,
             arrived: None,
@@ -182,7 +182,7 @@ impl Tracked {
 
 /// An update to the queue's replicated state that has not been committed yet.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum Update {
     Record {
         offset: Offset,
         /// Whether the dispatcher had read the record from the log when it made the decision. Only then may this update
@@ -193,7 +193,7 @@ pub(super) enum Step {
     },
     /// Advances the committed read position to `frontier`. `missed` counts the records that were lost to retention
     /// before the queue read them.
-    Pass { frontier: Offset, missed: u64 },
+    Frontier { frontier: Offset, missed: u64 },
 }
 
 /// What happens to a record.

@@ -32,7 +32,7 @@ impl Dispatcher {
             RecordPhase::InTransaction { producer_id: other, .. } if other == producer_id => Settled::Already,
             // A pending seek is about to revoke the lock.
             RecordPhase::Locked { since_ms, is_cancelled, .. } if self.seek.is_none() => {
-                self.clear_suspicion(offset);
+                self.clear_losses(offset);
                 self.in_transactions.entry(producer_id).or_default().push(offset);
                 self.move_to(offset, RecordPhase::InTransaction { producer_id, is_cancelled });
                 Settled::Pending { held_ms: Some(now.ms_since(since_ms)) }
@@ -81,8 +81,8 @@ impl Dispatcher {
     ///
     /// Any commit proves both, because a change applies to one version only.
     pub(crate) fn fence(&mut self, stored_version: u64) {
-        if self.steps.is_empty() && (self.done == Ticket::default() || self.committed.version != stored_version) {
-            self.pass(Offset::ZERO, 0);
+        if self.updates.is_empty() && (self.done == Ticket::default() || self.committed.version != stored_version) {
+            self.advance_frontier(Offset::ZERO, 0);
         }
     }
 }

@@ -44,7 +44,7 @@ impl Copied {
         (led.activity.is_copying, led.activity.copy_error) = (false, None);
         match self {
             Self::Writer(writer) => led.dispatcher.set_writer(writer),
-            Self::Below(end) => led.dispatcher.copied(end),
+            Self::Below(end) => led.dispatcher.settle_dead_letters(end),
             Self::Failed(error) => {
                 led.activity.copy_error = Some(error);
                 led.dispatcher.miss_deleted_dead();

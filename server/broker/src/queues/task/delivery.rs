@@ -58,7 +58,7 @@ impl QueueTask {
                         observe_wait(&self.node.plane.metrics, &record, now);
                     }
                     let (partition, lock_id, bytes) = (number.get(), state.lock_id, record.bytes);
-                    let is_suspect = goes_alone || led.dispatcher.is_suspect(Offset::new(record.content.offset));
+                    let is_suspect = goes_alone || led.dispatcher.is_isolated(Offset::new(record.content.offset));
                     let record = Some(record.content);
                     member.deliver(
                         v1::DeliveredRecord {
@@ -107,7 +107,7 @@ impl QueueTask {
         self.node.standstills.note_running(now.instant);
         for period in self.node.standstills.own(self.standstills_seen) {
             self.standstills_seen = period.end;
-            self.led.values_mut().for_each(|led| led.dispatcher.note_standstill(period.clone()));
+            self.led.values_mut().for_each(|led| led.dispatcher.note_outage(period.clone()));
             self.lost.values_mut().for_each(|lost| lost.add(period.clone()));
         }
         self.note_outages();
@@ -128,7 +128,7 @@ impl QueueTask {
             };
             for period in self.node.standstills.without_majority(&brokers, since) {
                 match self.led.get_mut(&identity.partition) {
-                    Some(led) => led.dispatcher.note_standstill(period),
+                    Some(led) => led.dispatcher.note_outage(period),
                     None => self.lost.entry(identity.partition).or_default().add(period),
                 }
             }

@@ -145,7 +145,7 @@ impl QueueTask {
         if is_capped {
             dispatcher.commit_start();
         }
-        dispatcher.inherit(self.lost.remove(&number).unwrap_or_default());
+        dispatcher.inherit_lost_time(self.lost.remove(&number).unwrap_or_default());
         self.allow_for_store(open, &state, &mut dispatcher);
         dispatcher.note_cluster_time(self.node.clock().running(), open.group.reader().last_append_time_ms());
         dispatcher.note_dead_letter_topic(self.dead_letter_topic().is_some());
@@ -197,7 +197,7 @@ impl QueueTask {
         if first_unsettled(state).max(open.group.log_start_offset()) < open.hosted.local_start_offset() {
             let standstills = &self.node.standstills;
             for outage in [standstills.of_store(false, Instant::now()), standstills.of_other_stores()].concat() {
-                dispatcher.note_standstill(outage);
+                dispatcher.note_outage(outage);
             }
         }
     }

@@ -108,10 +108,10 @@ impl QueueTask {
             self.node.standstills.note_failed_read(cause.clone(), Instant::now());
         }
         if may_pass && let Some(led) = self.led.get_mut(&number) {
-            led.dispatcher.note_standstill(started..Instant::now() + RETRY);
+            led.dispatcher.note_outage(started..Instant::now() + RETRY);
             // The previous leader may have waited for the store too.
             for outage in self.node.standstills.of_store(true, Instant::now()) {
-                led.dispatcher.note_standstill(outage);
+                led.dispatcher.note_outage(outage);
             }
         }
         if let Some(led) = self.led.get_mut(&number) {

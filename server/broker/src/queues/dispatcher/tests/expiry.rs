@@ -121,7 +121,7 @@ fn time_without_a_leader_counts_against_no_record() {
         lost.note(false, leader.now.instant);
     }
     leader.fail_over();
-    leader.dispatcher.inherit(lost);
+    leader.dispatcher.inherit_lost_time(lost);
     leader.dispatcher.await_members(leader.now);
     leader.pass(5000);
     leader.dispatcher.note_demand(false, leader.now);
@@ -145,7 +145,7 @@ fn a_commit_that_holds_up_deliveries_counts_against_no_record() {
 #[test]
 fn a_commit_that_holds_up_a_member_without_room_counts_against_no_record() {
     let mut leader = Leader::new(DROPPING, &[""; 2]);
-    leader.dispatcher.attend(true);
+    leader.dispatcher.note_members(true);
     let delivery = leader.deliver(0).unwrap();
     leader.settle(delivery, ACCEPT);
     leader.propose();
@@ -161,7 +161,7 @@ fn a_commit_that_holds_up_a_member_without_room_counts_against_no_record() {
 }
 
 #[test]
-fn a_standstill_counts_once_however_it_overlaps_other_lost_time() {
+fn an_outage_counts_once_however_it_overlaps_other_lost_time() {
     for lost_ms in [0..0, 500..1000, 500..2000, 2000..3000, 60_000..62_000, 61_500..62_000] {
         let mut leader = Leader::new(DROPPING, &[""]);
         let start = leader.now.instant;
@@ -169,9 +169,9 @@ fn a_standstill_counts_once_however_it_overlaps_other_lost_time() {
         let mut lost = LostTime::default();
         lost.note(true, at(lost_ms.start));
         lost.note(false, at(lost_ms.end));
-        leader.dispatcher.inherit(lost);
+        leader.dispatcher.inherit_lost_time(lost);
         leader.advance(62_000);
-        leader.dispatcher.note_standstill(at(1000)..at(61_000));
+        leader.dispatcher.note_outage(at(1000)..at(61_000));
         let outside_ms = lost_ms.filter(|ms| !(1000..61_000).contains(ms)).count() as u64;
         assert_expires_in(&mut leader, 8000 + outside_ms);
     }
@@ -191,8 +191,8 @@ fn a_time_to_live_stands_still_while_the_cluster_is_down() {
     let mut leader = Leader::new(DROPPING, &[""]);
     let start = leader.now.instant;
     leader.advance(3000 + DAY_MS.unsigned_abs());
-    // The broker has noticed most of that day as a standstill too.
-    leader.dispatcher.note_standstill(start + Duration::from_secs(4)..leader.now.instant);
+    // The broker has noticed most of that day as an outage too.
+    leader.dispatcher.note_outage(start + Duration::from_secs(4)..leader.now.instant);
     pass_after_a_lost_day(&mut leader, 6);
     assert_eq!(leader.counts().expired, 0);
     pass_after_a_lost_day(&mut leader, 1);
@@ -244,7 +244,7 @@ fn a_new_leader_gives_time_only_to_records_that_may_have_been_alive_at_the_failu
     lost.note(true, leader.now.instant);
     leader.advance(60_000);
     leader.fail_over();
-    leader.dispatcher.inherit(lost);
+    leader.dispatcher.inherit_lost_time(lost);
     leader.dispatcher.await_members(leader.now);
     leader.pass(2000);
     leader.dispatcher.note_demand(true, leader.now);
@@ -268,7 +268,7 @@ fn records_expire_and_overflow_although_the_leader_changes_every_two_seconds() {
         for _ in 0..20 {
             let lost = leader.dispatcher.lost_time();
             leader.fail_over();
-            leader.dispatcher.inherit(lost);
+            leader.dispatcher.inherit_lost_time(lost);
             leader.dispatcher.await_members(leader.now);
             leader.dispatcher.note_demand(has_member, leader.now);
             for _ in 0..4 {

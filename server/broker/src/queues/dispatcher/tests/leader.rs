@@ -298,7 +298,7 @@ impl Leader {
     pub(super) fn copy_dead(&mut self) -> Vec<(u64, FailureCause)> {
         self.run();
         let dead = self.dispatcher.dead().map(|dead| (dead.offset.get(), dead.cause)).collect();
-        self.dispatcher.copied(self.stored().summary.totals.dead);
+        self.dispatcher.settle_dead_letters(self.stored().summary.totals.dead);
         self.run();
         dead
     }

@@ -9,7 +9,7 @@
 //! | Q1 | A durably settled record is not delivered again, except after a seek or a reset. |
 //! | Q2 | A record is only settled by a valid outcome, an operator, or a named policy. |
 //! | Q3 | A record has one valid lock, which ends on time. |
-//! | Q4 | Attempts count the record's own failures, and stay within their limit. Suspects are delivered one by one. |
+//! | Q4 | Attempts count the record's own failures, and stay within their limit. Isolated records go one by one. |
 //! | Q5 | The records of a key are delivered one by one, in order. |
 //! | Q6 | Every dead letter is written once, with its cause. |
 //! | Q7 | No record is delivered before its time, or after its expiry. |
@@ -80,7 +80,7 @@ struct Entry {
     attempts: u32,
     /// How often the current leader has released the record because its member was lost.
     losses: u32,
-    is_suspect: bool,
+    is_isolated: bool,
     backoff_ms: Option<RangeInclusive<i64>>,
     is_reset: bool,
     is_cancelled: bool,
@@ -120,7 +120,7 @@ enum Effect {
     Join(ProducerId, Delivery),
     CancelHeld,
     Reset,
-    Copied { blocks: bool },
+    MirroredRecords { blocks: bool },
 }
 
 /// The leader under test, together with the state that the model expects it to have.
@@ -259,7 +259,7 @@ impl Model {
         };
         if held_ms.is_some() {
             let entry = &mut self.entries[place(offset)];
-            (entry.losses, entry.is_suspect) = (0, false);
+            (entry.losses, entry.is_isolated) = (0, false);
         }
         match outcome {
             Outcome::Accept { .. } => self.expect(offset, Effect::Become(Fate::Accepted)),
@@ -278,11 +278,11 @@ impl Model {
             let losses_max = self.policy().attempts_max.map_or(3, |max| 3.min(max - 1));
             for delivery in &held {
                 let entry = &mut self.entries[place(delivery.offset)];
-                if held.len() == 1 || entry.is_suspect {
+                if held.len() == 1 || entry.is_isolated {
                     self.fail(*delivery, FailureCause::MemberLost, None);
                 } else {
                     entry.losses += 1;
-                    entry.is_suspect = entry.losses >= losses_max;
+                    entry.is_isolated = entry.losses >= losses_max;
                     self.expect(delivery.offset, Effect::Release { lock_id: delivery.lock_id });
                 }
             }
@@ -299,7 +299,7 @@ impl Model {
         let effect = match action {
             _ if changed != Changed::Yes => return,
             RecordAction::Reset | RecordAction::Redrive => Effect::Reset,
-            _ if state == RecordState::Dead => Effect::Copied { blocks: false },
+            _ if state == RecordState::Dead => Effect::MirroredRecords { blocks: false },
             RecordAction::Cancel if state == RecordState::Acquired => Effect::CancelHeld,
             RecordAction::Cancel => Effect::Become(Fate::Cancelled),
             RecordAction::DeadLetter => Effect::Become(Fate::Dying(FailureCause::Rejected)),
@@ -319,11 +319,11 @@ impl Model {
         let Some(last) = letters.last().filter(|_| is_answered) else {
             return;
         };
-        self.leader.dispatcher.copied(last.number + 1);
+        self.leader.dispatcher.settle_dead_letters(last.number + 1);
         for dead in letters {
             let is_passed = self.entries[place(dead.offset.get())].is_passed;
             let blocks = self.policy().blocks_on_dead_letter && !is_passed;
-            self.expect(dead.offset.get(), Effect::Copied { blocks });
+            self.expect(dead.offset.get(), Effect::MirroredRecords { blocks });
         }
     }
 
@@ -350,7 +350,7 @@ impl Model {
         }
         self.may_pause_until = self.leader.now.instant + Duration::from_millis(250);
         for entry in &mut self.entries {
-            (entry.losses, entry.is_suspect) = (0, false);
+            (entry.losses, entry.is_isolated) = (0, false);
             entry.reserved_until = entry.lock.take().map(|_| self.may_pause_until);
         }
         // An action that was never acknowledged may still have taken effect as part of an earlier commit. Take such
@@ -436,7 +436,7 @@ impl Model {
                     ..Entry::default()
                 };
             }
-            Effect::Copied { blocks } => (entry.fate, entry.is_blocking) = (Fate::Dead, blocks),
+            Effect::MirroredRecords { blocks } => (entry.fate, entry.is_blocking) = (Fate::Dead, blocks),
         }
     }
 

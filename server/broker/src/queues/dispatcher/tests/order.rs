@@ -65,7 +65,7 @@ fn a_dead_letter_blocks_its_key_although_the_new_leader_has_not_read_it() {
     leader.fail_over();
     assert!(held.iter().all(|delivery| leader.settle(*delivery, REJECT) != Settled::Refused));
     leader.commit();
-    leader.dispatcher.copied(10);
+    leader.dispatcher.settle_dead_letters(10);
     leader.commit();
     leader.pass(250);
     assert_eq!(leader.drain(), [11]);

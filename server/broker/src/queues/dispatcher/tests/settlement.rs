@@ -242,7 +242,7 @@ fn a_dead_record_stays_until_its_copy_is_written_while_others_proceed() {
     assert_eq!(leader.drain(), [2]);
 
     let numbers = |leader: &Leader| leader.dispatcher.dead().map(|dead| dead.number).collect::<Vec<_>>();
-    leader.dispatcher.copied(1);
+    leader.dispatcher.settle_dead_letters(1);
     assert_eq!(numbers(&leader), [1]);
     leader.fail_over();
     assert_eq!((leader.dispatcher.writer(), numbers(&leader)), (Some(writer), vec![0, 1]), "the copy is repeated");

@@ -18,7 +18,7 @@ impl Model {
         assert!(delivery.lock_id > self.last_lock && !policy.is_paused, "Q3: {delivery:?}");
         assert_eq!(delivery.attempt, entry.attempts + 1, "Q4: {entry:?}");
         assert!(delivery.attempt <= policy.attempts_max.unwrap_or(u32::MAX), "Q4: {entry:?}");
-        assert!(!(entry.is_suspect && self.holds_suspect()), "Q4: a second suspect: {entry:?}");
+        assert!(!(entry.is_isolated && self.holds_isolated()), "Q4: a second isolated record: {entry:?}");
         assert!(entry.backoff_ms.as_ref().is_none_or(|ms| *ms.start() <= self.latest_ms), "Q7: {entry:?}");
         if !entry.is_reset {
             assert!(entry.record.deliver_ms <= Some(now.ms) && !has_expired(entry, now.ms), "Q7: {entry:?}");
@@ -182,7 +182,7 @@ impl Model {
             return;
         }
         let phase = |entry: &Entry| stored.unsettled.get(&at(entry.offset)).map(|record| record.phase);
-        for entry in wanted().filter(|entry| !(is_held(entry) || entry.is_suspect && self.holds_suspect())) {
+        for entry in wanted().filter(|entry| !(is_held(entry) || entry.is_isolated && self.holds_isolated())) {
             let holds_key =
                 |other: &Entry| other.offset != entry.offset && (other.lock.is_some() || phase(other).is_some());
             if matches!(phase(entry), Some(RecordPhase::Locked { .. })) || self.same_key(entry).any(holds_key) {
@@ -213,8 +213,8 @@ impl Model {
         entry.record.is_excluded || entry.offset < self.abandoned_below || !self.leader.log.contains_key(&entry.offset)
     }
 
-    fn holds_suspect(&self) -> bool {
-        self.entries.iter().any(|entry| entry.is_suspect && entry.lock.is_some())
+    fn holds_isolated(&self) -> bool {
+        self.entries.iter().any(|entry| entry.is_isolated && entry.lock.is_some())
     }
 
     fn same_key(&self, entry: &Entry) -> impl Iterator<Item = &Entry> {

@@ -30,7 +30,7 @@ impl Model {
         self.check_lock(delivery, is_taken);
         if is_taken {
             let entry = &mut self.entries[place(offset)];
-            (entry.losses, entry.is_suspect) = (0, false);
+            (entry.losses, entry.is_isolated) = (0, false);
             self.expect(offset, Effect::Join(producer, delivery));
         }
     }

@@ -1,11 +1,12 @@
 //! Finds the record that crashes members, without charging the other records that these members hold.
 //!
 //! If a member is lost or stops renewing, any of its records may be the cause, and it may not have started some of
-//! them. So the records are released, and no attempt is counted. A record that was released this way several times is a
-//! *suspect*. A partition delivers one suspect at a time, and a further loss counts against that suspect. A member
-//! that reports starts runs one suspect at a time, so the suspects of other partitions and brokers are not charged.
+//! them. So the records are released, and no attempt is counted. A record that was released this way several times is
+//! *isolated* (`is_suspect` in the API). A partition delivers one isolated record at a time, and a further loss counts
+//! against that record. A member that reports starts also runs one at a time, so the isolated records of other
+//! partitions and brokers are not charged.
 //!
-//! Suspicion is not replicated. A new leader starts again, and `RELEASES_FREE` bounds the repetitions.
+//! Isolation is not replicated. A new leader starts again, and `RELEASES_FREE` bounds the repetitions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,24 +17,24 @@ use tidelog_raft::queues::FailureCause;
 use super::locks::RELEASES_FREE;
 use super::{Dispatcher, Holder, Now};
 
-/// The most losses that make a record a suspect. Members also crash for unrelated reasons, and one such crash should
+/// The most losses that isolate a record. Members also crash for unrelated reasons, and one such crash should
 /// not make their records wait for each other.
 const LOSSES_MAX: u32 = 3;
 
 /// How often a record fails beside others in the polls of share consumers, if its queue allows any number of attempts.
 const SHARED_ATTEMPTS_MAX: u32 = 4;
 
-/// The suspects that are due for delivery.
+/// The isolated records that are due for delivery.
 #[derive(Debug, Default)]
-pub(super) struct Suspects {
-    /// The one suspect that is in the lanes, or locked.
+pub(super) struct IsolatedRecords {
+    /// The one isolated record that is listed as available, or locked.
     current: Option<Offset>,
-    /// The available suspects that wait for `current`. Empty if there is no current one.
+    /// The available isolated records that wait for `current`. Empty if there is no current one.
     waiting: BTreeSet<Offset>,
 }
 
-impl Suspects {
-    /// Adds an available suspect. Returns `false` if it must wait for another one.
+impl IsolatedRecords {
+    /// Adds an available isolated record. Returns `false` if it must wait for another one.
     pub(super) fn admit(&mut self, offset: Offset) -> bool {
         let is_current = *self.current.get_or_insert(offset) == offset;
         self.waiting.extend((!is_current).then_some(offset));
@@ -44,7 +45,7 @@ impl Suspects {
         self.waiting.contains(&offset)
     }
 
-    /// Removes a record, if it is listed. Returns the suspect that takes its turn.
+    /// Removes a record, if it is listed. Returns the isolated record that takes its turn.
     pub(super) fn remove(&mut self, offset: Offset) -> Option<Offset> {
         if self.current != Some(offset) {
             self.waiting.remove(&offset);
@@ -56,9 +57,9 @@ impl Suspects {
 }
 
 impl Dispatcher {
-    /// Checks whether a record is a suspect.
-    pub(crate) fn is_suspect(&self, offset: Offset) -> bool {
-        self.suspects.current == Some(offset) || self.suspects.is_waiting(offset)
+    /// Checks whether a record is isolated.
+    pub(crate) fn is_isolated(&self, offset: Offset) -> bool {
+        self.isolated.current == Some(offset) || self.isolated.is_waiting(offset)
     }
 
     /// Checks whether a share consumer must get the next record alone. Such a consumer fails its whole poll, so one bad
@@ -66,7 +67,7 @@ impl Dispatcher {
     pub(crate) fn next_needs_own_poll(&mut self, now: Now) -> bool {
         let Some(offset) = self.next_deliverable(now) else { return false };
         let shared_max = self.policy.attempts_max.map_or(SHARED_ATTEMPTS_MAX, |max| max.saturating_sub(1).max(1));
-        self.is_suspect(offset) || self.records.get(&offset).is_some_and(|record| record.state.attempts >= shared_max)
+        self.is_isolated(offset) || self.records.get(&offset).is_some_and(|record| record.state.attempts >= shared_max)
     }
 
     /// Notes that the member that holds a record has started to process it.
@@ -77,8 +78,8 @@ impl Dispatcher {
     }
 
     /// Forgets the losses of a record, because a member has survived it or an operator has reset it.
-    pub(super) fn clear_suspicion(&mut self, offset: Offset) {
-        self.records.entry(offset).and_modify(|record| (record.losses, record.is_suspect) = (0, false));
+    pub(super) fn clear_losses(&mut self, offset: Offset) {
+        self.records.entry(offset).and_modify(|record| (record.losses, record.is_isolated) = (0, false));
     }
 
     /// Ends the deliveries of a member that did not reconnect in time. `holds_one` says that the member holds a single
@@ -86,19 +87,19 @@ impl Dispatcher {
     pub(crate) fn fail_all(&mut self, holder: &Holder, holds_one: bool, now: Now) {
         // A member that reports starts may run further records from other brokers.
         let holds_one = holds_one && !holder.reports_starts;
-        // Judge all records first: ending the delivery of one suspect changes which one is current.
-        let judged = self.held_by(holder).into_iter().map(|offset| (offset, holds_one || self.is_suspect(offset)));
-        for (offset, is_singled_out) in judged.collect::<Vec<_>>() {
-            self.end_unreported(offset, FailureCause::MemberLost, is_singled_out, now);
+        // Judge all records first: ending the delivery of one isolated record changes which one is current.
+        let judged = self.held_by(holder).into_iter().map(|offset| (offset, holds_one || self.is_isolated(offset)));
+        for (offset, is_to_blame) in judged.collect::<Vec<_>>() {
+            self.end_unreported(offset, FailureCause::MemberLost, is_to_blame, now);
         }
     }
 
     /// Ends a delivery whose member has reported no outcome. Counts a failed attempt only if the member has started the
-    /// record, and the failure `is_singled_out`: it belongs to this record rather than to any of several.
-    pub(super) fn end_unreported(&mut self, offset: Offset, cause: FailureCause, is_singled_out: bool, now: Now) {
+    /// record, and the failure `is_to_blame`: it belongs to this record rather than to any of several.
+    pub(super) fn end_unreported(&mut self, offset: Offset, cause: FailureCause, is_to_blame: bool, now: Now) {
         let Some(record) = self.records.get_mut(&offset) else { return };
         let Some(lease) = &record.lease else { return };
-        if (lease.is_started && is_singled_out) || record.state.releases >= RELEASES_FREE {
+        if (lease.is_started && is_to_blame) || record.state.releases >= RELEASES_FREE {
             let member = Arc::clone(&lease.holder.member_id);
             let is_used_up = cause == FailureCause::Timeout && lease.renewable_until <= now.instant;
             let reason = is_used_up.then(|| "the job ran longer than lock_max_ms".into());
@@ -107,7 +108,7 @@ impl Dispatcher {
         record.losses = record.losses.saturating_add(1);
         // A queue that allows few attempts allows few uncounted ones too.
         let losses_max = self.policy.attempts_max.map_or(LOSSES_MAX, |max| LOSSES_MAX.min(max.saturating_sub(1)));
-        record.is_suspect |= u32::from(record.losses) >= losses_max;
+        record.is_isolated |= u32::from(record.losses) >= losses_max;
         self.release(offset);
     }
 }

@@ -10,7 +10,7 @@ use crate::queues::record::QueuedRecord;
 
 /// What a dispatcher has read of a copy, and after it.
 #[derive(Debug, Default)]
-pub(super) struct Copied {
+pub(super) struct MirroredRecords {
     /// The offset after the last copied record; zero if there is none.
     end: Offset,
     /// The offset after the last record that was noted. Counting and tracking read the same records.
@@ -19,7 +19,7 @@ pub(super) struct Copied {
     later_bytes: u64,
 }
 
-impl Copied {
+impl MirroredRecords {
     pub(super) fn note(&mut self, records: &[QueuedRecord]) {
         for QueuedRecord { content, terms, .. } in records {
             if content.offset < self.noted_end.get() || terms.is_excluded {
@@ -38,8 +38,8 @@ impl Copied {
 
 impl Dispatcher {
     /// Checks whether the queue has read copied jobs, and the records after them are within its limits.
-    pub(super) fn spares_copied(&self) -> bool {
-        let Copied { end, later_records, later_bytes, .. } = self.copied;
+    pub(super) fn protects_mirrored(&self) -> bool {
+        let MirroredRecords { end, later_records, later_bytes, .. } = self.mirrored;
         end > Offset::ZERO
             && self.policy.length_max.is_none_or(|max| later_records <= max)
             && self.policy.length_bytes_max.is_none_or(|max| later_bytes <= max)

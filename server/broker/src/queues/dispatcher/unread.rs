@@ -14,7 +14,7 @@ use super::message_ids::MessageIds;
 const SPAN_OFFSETS: u64 = 16 * 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct UnreadCounts {
     pub(super) records: usize,
     pub(super) bytes: u64,
     /// The first offset that is not counted yet.
@@ -45,7 +45,7 @@ impl Span {
     }
 }
 
-impl Tally {
+impl UnreadCounts {
     /// Registers the ID of the next record, and checks whether the queue will drop that as a duplicate. `read` has the
     /// IDs up to the read position.
     pub(super) fn is_duplicate(&mut self, id: MessageId, window_ms: i64, read: &MessageIds) -> bool {

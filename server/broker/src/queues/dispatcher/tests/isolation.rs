@@ -31,7 +31,7 @@ fn only_the_record_that_crashes_a_member_becomes_a_dead_letter() {
 }
 
 #[test]
-fn suspects_wait_for_each_other_but_delay_no_other_record() {
+fn isolated_records_wait_for_each_other_but_delay_no_other_record() {
     let offsets = |held: Vec<Delivery>| held.iter().map(|delivery| delivery.offset).collect::<Vec<_>>();
     let mut leader = Leader::new("", &[""; 4]);
     for _ in 0..3 {
@@ -69,7 +69,7 @@ fn a_member_that_reports_starts_fails_only_the_records_that_it_has_started() {
 
 /// Regression test: a long job was charged for every crash that a record from another broker caused.
 #[test]
-fn a_started_record_is_not_charged_for_a_loss_before_it_is_a_suspect() {
+fn a_started_record_is_not_charged_for_a_loss_before_it_is_isolated() {
     let mut leader = Leader::new("", &[""]);
     leader.members[0] = Holder::new("a", "test", true, false);
     for attempt in [1, 1, 1, 1, 2] {
@@ -80,7 +80,7 @@ fn a_started_record_is_not_charged_for_a_loss_before_it_is_a_suspect() {
 }
 
 #[test]
-fn uncounted_losses_are_limited_even_if_leaders_forget_their_suspects() {
+fn uncounted_losses_are_limited_even_if_leaders_forget_their_isolated_records() {
     let mut leader = Leader::new("attempts_max=1", &[""; 2]);
     for _ in 0..=100 {
         assert_eq!(prefetch(&mut leader).len(), 2);

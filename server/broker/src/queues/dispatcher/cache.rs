@@ -18,14 +18,14 @@ const IDLE_BYTES_MAX: usize = 64 * 1024;
 const IDLE_CAPACITY: usize = 14;
 
 #[derive(Debug, Default)]
-pub(super) struct Loaded {
+pub(super) struct RecordCache {
     records: HashMap<Offset, Box<QueuedRecord>>,
     content_bytes: usize,
     /// Whether records have lost their content, and must not be delivered.
-    pub(super) is_hollow: bool,
+    pub(super) is_stripped: bool,
 }
 
-impl Loaded {
+impl RecordCache {
     pub(super) fn bytes(&self) -> usize {
         self.content_bytes + self.records.len() * size_of::<QueuedRecord>()
     }
@@ -57,13 +57,13 @@ impl Loaded {
     }
 
     /// Keeps only the terms of the records, unless they are small.
-    pub(super) fn hollow(&mut self) {
+    pub(super) fn strip_content(&mut self) {
         if self.content_bytes > IDLE_BYTES_MAX {
             self.records.values_mut().for_each(|record| {
                 record.content = v1::Record { offset: record.content.offset, ..Default::default() };
                 record.bytes = 0;
             });
-            (self.content_bytes, self.is_hollow) = (0, true);
+            (self.content_bytes, self.is_stripped) = (0, true);
         }
     }
 
@@ -81,7 +81,7 @@ impl Loaded {
     /// Removes all records but one.
     pub(super) fn keep_only(&mut self, offset: Option<Offset>) {
         let kept = offset.and_then(|offset| self.take(offset));
-        *self = Self { is_hollow: self.is_hollow, ..Self::default() };
+        *self = Self { is_stripped: self.is_stripped, ..Self::default() };
         kept.into_iter().for_each(|record| self.offer(*record));
     }
 

@@ -15,12 +15,12 @@ type Lane = BTreeSet<(u8, i64, Offset)>;
 
 /// The records that are available for delivery, in one sorted set (lane) per priority.
 #[derive(Debug, Default)]
-pub(super) struct Lanes {
+pub(super) struct AvailableRecords {
     lanes: [Lane; PRIORITY_MAX as usize + 1],
     deliveries: u64,
 }
 
-impl Lanes {
+impl AvailableRecords {
     pub(super) fn len(&self) -> usize {
         self.lanes.iter().map(Lane::len).sum()
     }
