@@ -11,54 +11,48 @@
 //! millions. These are *parked*: only the compact maps of the replicated state list them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerId};
+use bytes::Bytes;
+use tidelog_proto::api::v1::{self, RecordAction, RecordState};
+use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex};
+use tidelog_proto::queue::PRIORITY_MAX;
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{
-    DeadLetterWriter, Delay, Ending, Failure, FailureCause, Forget, QueueNumber, QueueState, QueueSummary, RecordOrder,
-    RecordPhase, UnsettledRecord,
+    DeadLetterWriter, Delay, Ending, Failure, FailureCause, Forget, MessageId, OffsetMap, QueueChange, QueueNumber,
+    QueueState, QueueSummary, RecordOrder, RecordPhase, RecordRun, Seek, TaskResult, UnsettledRecord,
 };
+use tidelog_raft::transactions::Outcome as TransactionOutcome;
+use tidelog_raft::{ConfirmedTime, Periods, RunningTime};
 use tokio::time::Instant;
 
-mod admission;
+use crate::queues::record::{Lifetime, QueuedRecord, Terms, delay_max, millis};
+use crate::removal::Removal;
+
 mod available;
 mod cache;
-mod changes;
-mod duplicates;
-mod expiry;
 mod isolated;
 mod keys;
-mod length;
-mod locks;
 mod lost_time;
 mod message_ids;
 mod mirrored;
-mod operations;
-mod removals;
-mod saved;
 mod sizes;
-mod status;
 #[cfg(test)]
 mod tests;
 mod tracked;
-mod transactions;
 mod unread;
 
 use available::AvailableRecords;
 use cache::RecordCache;
-use expiry::Expiry;
 use isolated::IsolatedRecords;
 use keys::Keys;
-use length::is_waiting;
-pub(crate) use locks::{Outcome, Settled};
 pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 use mirrored::MirroredRecords;
-pub(crate) use operations::{Changed, CleanUp, DeadRecord};
-use sizes::{Sizes, counts_bytes};
-use tracked::{Decision, Tracked, Update};
+use sizes::Sizes;
+use tracked::{Decision, Lease, Tracked, Update};
 pub(crate) use tracked::{Holder, Notice, Now, Ticket};
 use unread::UnreadCounts;
 
@@ -134,7 +128,7 @@ pub(crate) struct Dispatcher {
     in_transactions: BTreeMap<ProducerId, Vec<Offset>>,
 
     /// The lock IDs that earlier dispatchers may have issued, except those invalidated by a seek.
-    earlier_locks: std::ops::RangeInclusive<u64>,
+    earlier_locks: RangeInclusive<u64>,
     last_lock: u64,
     /// The newest locks whose records were delivered again. A settled record keeps no lock ID, so only this tells a
     /// late outcome from a repeated one.
@@ -165,6 +159,216 @@ pub(crate) struct Dispatcher {
     log_start: Offset,
     /// Retention is waiting to delete the records below this offset. The unsettled ones must be dead-lettered first.
     evict_below: Offset,
+}
+
+/// A queue keeps reading the log until this many records are available for delivery. It does so without members too, so
+/// that its counts by state are exact up to this backlog.
+const READ_AHEAD: usize = 1024;
+
+/// Maximum number of records per read.
+const READ_RECORDS: usize = 4096;
+
+/// How many delayed records may become available although the queue's state is at its size limit.
+const WOKEN_WHEN_FULL: usize = 64;
+
+/// The dispatcher stops reading the log while this many updates are uncommitted, which bounds its memory.
+const UPDATES_MAX: usize = 4096;
+
+/// The dispatcher commits its read position at the latest after this many offsets. That commit lists every unsettled
+/// record in between, so this limit bounds its size.
+const FRONTIER_LAG_MAX: u64 = 16_384;
+
+/// Maximum number of records whose content is reloaded from the log in one read.
+const RELOAD_MAX: usize = 256;
+
+/// Why a record cannot be delivered now.
+enum Obstacle {
+    Dead(FailureCause, Option<Arc<str>>),
+    Expired(ConfirmedTime),
+    /// The record seems to be too late or too far ahead, but no majority confirms the time.
+    Unconfirmed,
+    /// The record's deadline lies in time that was just lost, so a wrong clock may have passed it.
+    Disputed,
+    NotDue(i64),
+}
+
+/// How many times a record can be released before further releases count as failed attempts. The limit keeps a record
+/// from being redelivered forever.
+const RELEASES_FREE: u32 = 100;
+
+/// How many locks of records that were delivered again are remembered.
+const SUPERSEDED_MAX: usize = 1000;
+
+/// How long a commit may take before deliveries stop. A leader that cannot commit may have been replaced.
+const COMMIT_OVERDUE: Duration = Duration::from_millis(500);
+
+/// The outcome of a delivery, as reported by the member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Accept {
+        result: Option<Bytes>,
+    },
+    Retry {
+        delay: Option<Duration>,
+        reason: Option<Arc<str>>,
+    },
+    Release,
+    /// A release of a record that no application has seen. The delivery does not count.
+    Unseen,
+    Snooze {
+        delay: Duration,
+    },
+    Reject {
+        reason: Option<Arc<str>>,
+    },
+}
+
+/// The dispatcher's answer when a member reports the outcome of a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Settled {
+    /// The outcome will be durable once the current [`Dispatcher::ticket`] is committed.
+    Pending {
+        /// The time since the delivery, if the record was still locked.
+        held_ms: Option<u64>,
+    },
+    /// An earlier decision about the record is not committed yet. The caller must retry after that commit.
+    Later,
+    /// An outcome for this delivery has already been committed.
+    Already,
+    /// The lock is not valid.
+    Refused,
+}
+
+/// The most losses that isolate a record. Members also crash for unrelated reasons, and one such crash should
+/// not make their records wait for each other.
+const LOSSES_MAX: u32 = 3;
+
+/// How often a record fails beside others in the polls of share consumers, if its queue allows any number of attempts.
+const SHARED_ATTEMPTS_MAX: u32 = 4;
+
+/// Pending updates are batched into one log entry until its estimated size reaches this limit.
+const CHANGE_BYTES_MAX: usize = 256 * 1024;
+
+/// Limits on how many final record outcomes (endings) and task results the state keeps. When a limit is exceeded, the
+/// oldest tenth is removed.
+const ENDINGS_MAX: usize = 100_000;
+const RESULTS_MAX: usize = 1_000_000;
+
+/// How long a new leader waits for a member to ask for records, before it applies times to live and `length_max`.
+const MEMBERS_AWAITED: Duration = Duration::from_secs(5);
+
+/// How long the failure of a leader may go unnoticed. A new leader gives up to this much time again to each record
+/// that may have been alive at the failure.
+const FAILURE_UNNOTICED: Duration = Duration::from_secs(3);
+
+/// How long members may take to work off what has piled up during an interruption, before `length_max` applies.
+const CATCH_UP: Duration = Duration::from_secs(5);
+
+/// Replaces [`MEMBERS_AWAITED`] and [`CATCH_UP`] while the leadership is unstable.
+const UNSTABLE_WAIT: Duration = Duration::from_millis(500);
+
+/// How often a decision that needs a confirmed time is tried again.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How often a record is checked whose deadline lies in time that was just lost.
+const DISPUTE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// If the cluster's time and the monotonic clock part by more than this, the timers are set again.
+const DRIFT_MAX_MS: i64 = 2000;
+
+/// What a dispatcher knows about the reasons for which its records have waited.
+#[derive(Debug, Default)]
+struct Expiry {
+    lost: LostTime,
+    /// Whether the queue has members on this broker.
+    has_members: bool,
+    /// Since when some member has had room for a record, without a break.
+    wanted_since: Option<Instant>,
+    /// The end of [`CATCH_UP`]. It stays until the queue is within its length again, so it is granted only once.
+    catch_up_until: Option<Instant>,
+    /// When the newest records have become readable. Later records have not done so any earlier.
+    arrived: Option<Instant>,
+    /// Whether the dispatcher reads records as soon as they are readable.
+    is_following: bool,
+    /// From when this broker missed the previous leader until it succeeded that one.
+    outage: Option<Range<Instant>>,
+    members_awaited_until: Option<Instant>,
+    /// The time that the whole cluster has lost; `None` until the time is confirmed.
+    cluster: Option<RunningTime>,
+    /// The append time of the partition's last entry. It is in the future after the time has gone back.
+    last_append_ms: i64,
+    /// Whether the queue has a topic for dead letters.
+    has_dead_letter_topic: bool,
+    /// The time of the last [`Dispatcher::note_time`].
+    last_now: Option<Now>,
+}
+
+/// Checks whether a record in this phase counts towards the length.
+const fn is_waiting(phase: RecordPhase) -> bool {
+    matches!(phase, RecordPhase::Available | RecordPhase::Waiting { .. })
+}
+
+/// Eviction pauses while this many updates and dead letters, taken together, are waiting to be written.
+const EVICTING_MAX: usize = 1024;
+
+/// How many records operators may add beyond `unsettled_max`, so that they can still repair a full queue.
+const OPERATOR_ROOM: usize = 2_000;
+
+/// The result of an action on a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Changed {
+    /// The change will be durable once the current [`Dispatcher::ticket`] is committed.
+    Yes,
+    No,
+    /// The record has a pending decision, waits for the end of a transaction, or its dead letter is being written.
+    /// Repeat the action afterwards.
+    Later,
+    /// The log no longer has the record.
+    Missing,
+    /// The queue is at its size limit, and cannot keep state for another record.
+    Full,
+}
+
+/// A record to copy to the dead-letter topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DeadRecord {
+    pub(crate) number: u64,
+    pub(crate) offset: Offset,
+    pub(crate) attempts: u32,
+    pub(crate) cause: FailureCause,
+    pub(crate) last_failure: Option<RaftIndex>,
+}
+
+/// What one periodic retention check asks the dispatcher to remove.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CleanUp {
+    /// Unsettled records below this offset become dead letters.
+    pub(crate) evict_below: Offset,
+    /// Whether the queue counts as abandoned. If so, unread records below `evict_below` are skipped and counted as
+    /// missed, instead of being dead-lettered.
+    pub(crate) is_abandoned: bool,
+    /// A task result has expired if its log entry lies before this index.
+    pub(crate) results_before: RaftIndex,
+    pub(crate) high_watermark: Offset,
+    /// Whether the queue's delivery state has reached its size limit.
+    pub(crate) is_full: bool,
+}
+
+/// Upper bounds on how much state one record and one message ID need, each as (encoded bytes, bytes in memory).
+const RECORD_BYTES: (usize, usize) = (64, 384);
+const MESSAGE_ID_BYTES: (usize, usize) = (40, 128);
+
+/// The memory for the size of a blocked record.
+const PARKED_SIZE_BYTES: usize = 64;
+
+fn state_of(record: &Tracked) -> RecordState {
+    match record.state.phase {
+        RecordPhase::Available => RecordState::Available,
+        RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. } => RecordState::Acquired,
+        RecordPhase::Waiting { .. } if record.state.attempts == 0 => RecordState::Delayed,
+        RecordPhase::Waiting { .. } => RecordState::Backoff,
+        RecordPhase::Dead { .. } | RecordPhase::Blocking => RecordState::Dead,
+    }
 }
 
 impl Dispatcher {
@@ -343,7 +547,7 @@ impl Dispatcher {
         let Some(record) = self.records.get_mut(&offset) else { return };
         record.is_pending = false;
         record.set_waiting(is_waiting(record.state.phase), &mut self.length);
-        self.sizes.set(offset, record, counts_bytes(&record.state));
+        self.sizes.set(offset, record, sizes::counts_bytes(&record.state));
         match record.state.phase {
             RecordPhase::Available if record.is_isolated && !self.isolated.admit(offset) => {}
             RecordPhase::Available => self.available.insert(offset, record),
@@ -407,7 +611,7 @@ impl Dispatcher {
         record.set_waiting(waits, &mut self.length);
         let counts_bytes = match &decision {
             Decision::End(..) | Decision::Delay(_) => false,
-            Decision::Keep(state, _) => counts_bytes(state),
+            Decision::Keep(state, _) => sizes::counts_bytes(state),
             Decision::Block => true,
         };
         self.sizes.set(offset, record, counts_bytes);
@@ -443,6 +647,1809 @@ impl Dispatcher {
     fn dead_phase(&mut self, cause: FailureCause) -> RecordPhase {
         self.next_dead_number += 1;
         RecordPhase::Dead { number: self.next_dead_number - 1, cause }
+    }
+
+    /// Returns how many new records the dispatcher wants to read from the log. Returns 0 if enough records are
+    /// available, or if a limit is reached.
+    pub(crate) fn wanted(&self, has_members: bool) -> usize {
+        let is_short = self.available.len() < READ_AHEAD && !self.cache.is_full();
+        let reads_ahead = self.policy.has_priority || self.policy.limits_length() || is_short;
+        // Overdue records are older than unread ones, and go first. A queue with a maximum length must read to count.
+        let yields = self.has_overdue && (!self.policy.limits_length() || self.available.len() < READ_AHEAD);
+        let is_busy = self.updates.len() >= UPDATES_MAX || yields || self.seek.is_some();
+        if is_busy || self.policy.is_restoring || !(reads_ahead || self.available.len() == 0) {
+            return 0;
+        }
+        // The queue may have to pass many delayed, blocked or filtered records before it finds a deliverable one. Use
+        // large reads then, even without members.
+        let is_scanning = !self.updates.is_empty() || self.policy.filter.is_some();
+        let batch = if has_members || is_scanning { READ_RECORDS } else { READ_AHEAD };
+        // If enough records are available, wait until there is room for many more. Even a read of one record decodes a
+        // whole batch.
+        let room_min = if self.available.len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
+        // Unread entries in `records` do not count against the limit. Otherwise they could prevent their own read from
+        // the log.
+        let read = self.in_progress().saturating_sub(self.records.range(self.position..).count());
+        let room = self.policy.unsettled_max.saturating_sub(read);
+        if room < room_min { 0 } else { batch.min(room) }
+    }
+
+    /// Returns how many more records the dispatcher can hold before it reaches `unsettled_max`.
+    fn room(&self) -> usize {
+        self.policy.unsettled_max.saturating_sub(self.in_progress())
+    }
+
+    /// Returns how many records count towards `unsettled_max`.
+    fn in_progress(&self) -> usize {
+        self.records.len() - self.scheduled
+    }
+
+    /// Adds the records that were read from [`Dispatcher::position`] up to `next_offset`. Gaps in the offsets, such as
+    /// those of compaction and aborted transactions, count as settled. Returns the number of records that are not meant
+    /// for this queue.
+    pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
+        let (from, mut skipped) = (self.position, 0);
+        self.position = from.max(next_offset);
+        if self.expiry.is_following {
+            self.expiry.arrived = Some(now.instant);
+        }
+        if self.policy.limits_length() {
+            self.mirrored.note(&records);
+        }
+        let blocking = self
+            .records
+            .range(from..self.position)
+            .filter(|(_, record)| record.state.phase == RecordPhase::Blocking && !record.is_pending);
+        let blocking: Vec<Offset> = blocking.map(|(offset, _)| *offset).collect();
+        for record in records.into_iter().filter(|record| record.content.offset >= from.get()) {
+            if record.terms.is_excluded {
+                skipped += 1;
+            } else {
+                self.admit_one(record, now);
+            }
+        }
+        self.unread_counts.advance(self.position);
+        blocking.into_iter().for_each(|offset| self.enter(offset, now));
+        if self.position.get() - self.requested_frontier.max(self.committed.frontier).get() >= FRONTIER_LAG_MAX {
+            self.advance_frontier(self.position, 0);
+        }
+        skipped
+    }
+
+    fn admit_one(&mut self, record: QueuedRecord, now: Now) {
+        let (offset, order) = (Offset::new(record.content.offset), record.terms.order);
+        let id = record.terms.message_id.map(|(hash, append_ms)| MessageId { offset, append_ms, hash });
+        let first = id.and_then(|id| self.message_ids.add(id, millis(self.policy.dedup_window)));
+        self.unread_counts.remove(offset, record.terms.value_bytes);
+        // Most records lie behind all tracked ones, and need no search.
+        if self.records.last_key_value().is_some_and(|(last, _)| offset <= *last) && self.records.contains_key(&offset)
+        {
+            return self.learn_order(offset, order);
+        }
+        if self.committed.ending(offset).is_some() || self.is_parked(offset) {
+            return;
+        }
+        let (is_blocked, state) = (self.keys.is_busy(order), UnsettledRecord { order, ..UnsettledRecord::default() });
+        let tracked = self.track(offset, state);
+        tracked.value_bytes = Some(record.terms.value_bytes);
+        tracked.priority_step = record.terms.priority_step;
+        if let Some(first) = first {
+            self.end(offset, Ending::Duplicate { distance: offset.get().saturating_sub(first.get()) });
+        } else if is_blocked {
+            self.decide(offset, Decision::Block);
+        } else if let Some(obstacle) = self.obstacle(offset, &state, &record.terms, now) {
+            self.hold_back(offset, obstacle, now);
+        } else {
+            self.enter(offset, now);
+            self.cache.offer(record);
+        }
+    }
+
+    /// Queues an update that advances the frontier. Below the frontier, a record counts as settled unless the
+    /// replicated state lists it.
+    fn advance_frontier(&mut self, frontier: Offset, missed: u64) {
+        self.requested_frontier = self.requested_frontier.max(frontier);
+        self.updates.push_back(Update::Frontier { frontier, missed });
+    }
+
+    /// Returns the offsets of records whose content must be reloaded from the log: the next record to deliver, and some
+    /// that follow it. Empty if the content of the next record is in memory.
+    pub(crate) fn unloaded(&self) -> Vec<Offset> {
+        let is_missing = |offset: &Offset| self.cache.get(*offset).is_none();
+        if self.available.next().filter(is_missing).is_none() {
+            return Vec::new();
+        }
+        let mut offsets: Vec<Offset> = self.available.upcoming().take(RELOAD_MAX).filter(is_missing).collect();
+        // Sort all but the first offset. The next record to deliver must be read first, because the read may stop
+        // early.
+        offsets[1..].sort_unstable();
+        offsets
+    }
+
+    /// Frees the cached content of all records except the next one, whose expiry the dispatcher watches.
+    pub(crate) fn unload(&mut self) {
+        self.cache.keep_only(self.available.next());
+    }
+
+    /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
+    pub(crate) fn note_members(&mut self, has_members: bool) {
+        self.expiry.has_members = has_members;
+        if !has_members {
+            self.cache.strip_content();
+        } else if self.cache.is_stripped {
+            self.cache.clear();
+        }
+    }
+
+    /// Caches the content of records that were reloaded from the log. An entry is `None` if the log no longer has the
+    /// record.
+    pub(crate) fn load(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
+        if self.cache.is_full() {
+            self.cache.clear();
+        }
+        for (offset, record) in records {
+            let known = self.records.get(&offset);
+            if known.is_some_and(|known| known.state.phase == RecordPhase::Available && !known.is_pending) {
+                match record {
+                    Some(record) => {
+                        self.learn_step(offset, record.terms.priority_step);
+                        self.cache.offer(record);
+                    }
+                    None if offset < self.log_start => self.end(offset, Ending::Missed),
+                    None => self.end(offset, Ending::Compacted),
+                }
+            }
+        }
+    }
+
+    /// Moves an available record to its place within its priority.
+    fn learn_step(&mut self, offset: Offset, step: u8) {
+        let Some(record) = self.records.get_mut(&offset).filter(|record| record.priority_step != step) else { return };
+        let is_listed = self.available.remove(offset, record);
+        record.priority_step = step;
+        if is_listed {
+            self.available.insert(offset, record);
+        }
+    }
+
+    /// Returns the next record to deliver, if its content is in memory. On the way, removes records that turn out to be
+    /// undeliverable, such as expired or delayed ones.
+    fn next_deliverable(&mut self, now: Now) -> Option<Offset> {
+        loop {
+            let offset = self.available.next()?;
+            match self.obstacle(offset, &self.records.get(&offset)?.state, &self.cache.get(offset)?.terms, now) {
+                Some(obstacle) => self.hold_back(offset, obstacle, now),
+                None => return Some(offset),
+            }
+        }
+    }
+
+    /// Makes delayed records available once they are due. `may_grow` is false if the queue's state has reached its size
+    /// limit.
+    pub(crate) fn wake(&mut self, now: Now, may_grow: bool) {
+        self.may_grow = may_grow;
+        if self.done < self.woken || self.seek.is_some() {
+            return;
+        }
+        self.has_overdue = self.next_delayed_ms.is_some_and(|due_ms| due_ms <= now.ms);
+        // Wake a few records even if the queue's state is at its size limit, because only deliveries can shrink the
+        // state.
+        let room =
+            if may_grow { self.room() } else { WOKEN_WHEN_FULL.saturating_sub(self.in_progress()).min(self.room()) };
+        let is_short = self.policy.has_priority || self.available.len() < READ_AHEAD;
+        if !self.has_overdue || !is_short || room == 0 {
+            return;
+        }
+        let count = room.min(READ_AHEAD);
+        let due = self.committed.delayed.smallest(Delay { due_ms: now.ms, priority: PRIORITY_MAX }.bits(), count);
+        self.has_overdue = due.len() == count;
+        for offset in due {
+            if self.unpark(offset) {
+                self.move_to(offset, RecordPhase::Available);
+            }
+        }
+        self.woken = self.ticket();
+    }
+
+    fn obstacle(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
+        let is_reset = state.order.is_reset();
+        match &terms.defect {
+            Some((FailureCause::InvalidHeader, _)) if is_reset => {}
+            Some((cause, reason)) => return Some(Obstacle::Dead(*cause, Some(Arc::clone(reason)))),
+            None => {}
+        }
+        // `attempts_max` may have been lowered since the record last failed, so check it again.
+        if self.policy.attempts_max.is_some_and(|attempts_max| state.attempts >= attempts_max) {
+            return Some(Obstacle::Dead(FailureCause::Retry, None));
+        }
+        if is_reset {
+            return None;
+        }
+        if let Some(obstacle) = self.check_expiry(offset, state, terms, now) {
+            return Some(obstacle);
+        }
+        if offset < self.evict_below {
+            return Some(Obstacle::Dead(FailureCause::Retention, None));
+        }
+        let due_ms = terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
+        // A step back of the time must not make delays too long.
+        if due_ms - now.ms.max(self.expiry.last_append_ms) > millis(delay_max(self.retention, &self.policy)) {
+            if now.confirmed.is_none() {
+                return Some(Obstacle::Unconfirmed);
+            }
+            let reason = "the delay is longer than retention_ms plus retention_hold_ms, or than 10 years";
+            return Some(Obstacle::Dead(FailureCause::Retention, Some(reason.into())));
+        }
+        Some(Obstacle::NotDue(due_ms.min(self.expires_ms(offset, state, terms, now).unwrap_or(due_ms))))
+    }
+
+    fn hold_back(&mut self, offset: Offset, obstacle: Obstacle, now: Now) {
+        // The compact map of delayed records stores no key, lock ID or failures. So a record can be parked there only
+        // if it has none of these.
+        let can_park = |state: &UnsettledRecord| state.order.key().is_none() && state.lock_id == 0;
+        match obstacle {
+            Obstacle::Dead(cause, reason) => self.dead_letter(offset, cause, reason),
+            Obstacle::Expired(time) => self.expire(offset, time),
+            Obstacle::Unconfirmed => self.set_aside(offset, now.instant + CONFIRMATION_INTERVAL),
+            Obstacle::Disputed => self.set_aside(offset, now.instant + DISPUTE_INTERVAL),
+            Obstacle::NotDue(due_ms) if self.records.get(&offset).is_some_and(|record| can_park(&record.state)) => {
+                self.decide(offset, Decision::Delay(due_ms));
+            }
+            Obstacle::NotDue(due_ms) => self.move_to(offset, RecordPhase::Waiting { due_ms }),
+        }
+    }
+
+    /// Returns the number of available records if [`Dispatcher::acquire`] would succeed, and otherwise 0.
+    pub(crate) fn deliverable(&mut self, now: Now) -> usize {
+        if self.next_deliverable(now).is_some() && !self.is_paused(now) { self.available.len() } else { 0 }
+    }
+
+    /// Locks the next record for a member. Returns the record and its new state.
+    pub(crate) fn acquire(&mut self, holder: &Arc<Holder>, now: Now) -> Option<(Box<QueuedRecord>, UnsettledRecord)> {
+        let offset = self.next_deliverable(now).filter(|_| !self.is_paused(now))?;
+        let (content, record) = (self.cache.take(offset)?, self.records.get_mut(&offset)?);
+        self.available.remove(offset, record);
+        self.available.count_delivery(self.policy.has_strict_priority);
+        self.last_lock += 1;
+        let earlier_lock = std::mem::replace(&mut record.state.lock_id, self.last_lock);
+        if earlier_lock != 0 && self.superseded.insert(earlier_lock) && self.superseded.len() > SUPERSEDED_MAX {
+            self.superseded.pop_first();
+        }
+        record.state.phase =
+            RecordPhase::Locked { since_ms: now.ms, is_cancelled: false, is_detached: holder.is_detached };
+        record.set_waiting(false, &mut self.length);
+        self.sizes.set(offset, record, false);
+        record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
+        // The lock's expiry timer is registered only when the lock is committed. Most records are settled sooner and
+        // never need one.
+        self.uncommitted.push_back((now.instant, offset, self.last_lock));
+        Some((content, record.state))
+    }
+
+    /// Extends a lock, or adopts one that an earlier leader has issued. Returns `false` if the lock is not valid.
+    pub(crate) fn renew(&mut self, offset: Offset, lock_id: u64, holder: &Arc<Holder>, now: Now) -> bool {
+        self.adopt(offset, lock_id, holder, now);
+        let Some(record) = self.records.get_mut(&offset) else { return false };
+        let RecordPhase::Locked { since_ms, is_cancelled, .. } = record.state.phase else { return false };
+        let is_foreign = record.member_id().is_some_and(|member_id| *member_id != holder.member_id);
+        if record.is_pending || record.state.lock_id != lock_id || is_foreign {
+            return false;
+        }
+        let lease = record.lease.get_or_insert_with(|| {
+            // `since_ms` may come from an earlier leader, whose clock may differ. So allow at least one more lock
+            // duration, even if `lock_max` seems used up.
+            let left = self.policy.lock_max.saturating_sub(Duration::from_millis(now.ms_since(since_ms)));
+            Lease::new(holder, 0, now.instant + left.max(self.policy.lock))
+        });
+        let expires = (now.instant + self.policy.lock).min(lease.renewable_until);
+        if let Some(earlier) = record.timer.replace(expires) {
+            self.timers.remove(&(earlier, offset));
+        }
+        self.timers.insert((expires, offset));
+        if is_cancelled {
+            // Notify the member of the cancellation again, as the first notice may have been lost when a stream broke.
+            self.notify(offset, true);
+        }
+        true
+    }
+
+    /// Notes what a member says about a record when it renews the lock.
+    pub(crate) fn note_progress(&mut self, offset: Offset, renew: &v1::Renew) {
+        if !renew.is_waiting {
+            self.note_start(offset);
+        }
+        if renew.is_forwarded
+            && let Some(lease) = self.records.get_mut(&offset).and_then(|record| record.lease.as_mut())
+        {
+            lease.free_bytes();
+        }
+    }
+
+    /// Applies the outcome that a member reports for a record.
+    pub(crate) fn settle(
+        &mut self,
+        offset: Offset,
+        lock_id: u64,
+        holder: &Holder,
+        outcome: Outcome,
+        now: Now,
+    ) -> Settled {
+        self.adopt(offset, lock_id, holder, now);
+        let is_accept = matches!(outcome, Outcome::Accept { .. });
+        let Some(record) = self.records.get(&offset) else {
+            let was_issued = (*self.earlier_locks.start()..=self.last_lock).contains(&lock_id);
+            // The confirmation of a reject promises a dead letter, which an accepted record does not have.
+            let is_reject = matches!(outcome, Outcome::Reject { .. });
+            let is_settled = match self.committed.ending(offset) {
+                Some(Ending::Accepted) => !is_reject,
+                Some(_) => !is_accept,
+                None if is_reject && offset >= self.committed.known_from => false,
+                None => offset < self.position && !self.is_parked(offset),
+            };
+            let is_repeated = was_issued && is_settled && !self.superseded.contains(&lock_id);
+            return if is_repeated { Settled::Already } else { Settled::Refused };
+        };
+        if record.is_pending {
+            return Settled::Later;
+        }
+        let is_foreign = record.member_id().is_some_and(|member_id| *member_id != holder.member_id);
+        if lock_id == 0 || record.state.lock_id != lock_id || is_foreign {
+            return Settled::Refused;
+        }
+        let held_ms = match (record.state.phase, &outcome) {
+            (RecordPhase::Locked { since_ms, .. }, _) => Some(now.ms_since(since_ms)),
+            (RecordPhase::Dead { .. } | RecordPhase::Blocking, Outcome::Accept { .. })
+            | (RecordPhase::InTransaction { .. }, _) => return Settled::Refused,
+            // The lock has ended, but the record has not been redelivered, so the member's outcome still counts.
+            (RecordPhase::Available | RecordPhase::Waiting { .. }, Outcome::Accept { .. } | Outcome::Reject { .. }) => {
+                None
+            }
+            _ => return Settled::Already,
+        };
+        let has_survived = held_ms.is_some() && outcome != Outcome::Unseen && (record.losses > 0 || record.is_isolated);
+        let member = || Some(Arc::clone(&holder.member_id));
+        match outcome {
+            Outcome::Accept { result } => {
+                let result = result.filter(|_| !self.policy.result_retention.is_zero());
+                self.decide(offset, Decision::End(Ending::Accepted, result));
+            }
+            Outcome::Release if record.state.releases < RELEASES_FREE => self.release(offset),
+            Outcome::Release => {
+                self.fail(offset, FailureCause::Retry, (member(), Some("released too often".into())), None, now);
+            }
+            Outcome::Unseen => {
+                if self.unless_cancelled(offset).is_some() {
+                    self.move_to(offset, RecordPhase::Available);
+                }
+            }
+            Outcome::Snooze { delay } => {
+                self.release_to(offset, RecordPhase::Waiting { due_ms: now.due_after(delay) });
+            }
+            Outcome::Retry { delay, reason } => self.fail(offset, FailureCause::Retry, (member(), reason), delay, now),
+            Outcome::Reject { reason } if held_ms.is_none() => self.dead_letter(offset, FailureCause::Rejected, reason),
+            Outcome::Reject { reason } => self.fail(offset, FailureCause::Rejected, (member(), reason), None, now),
+        }
+        if has_survived {
+            self.clear_losses(offset);
+        }
+        Settled::Pending { held_ms }
+    }
+
+    /// Releases the records of a member, except those in `kept`.
+    pub(crate) fn release_all(&mut self, holder: &Holder, kept: &BTreeSet<Offset>) {
+        self.held_by(holder)
+            .into_iter()
+            .filter(|offset| !kept.contains(offset))
+            .for_each(|offset| self.release(offset));
+    }
+
+    /// Prepares a leadership transfer: pauses deliveries until `until` and commits all locks, so that the next leader
+    /// does not redeliver records that members hold.
+    pub(crate) fn hand_over(&mut self, until: Instant) {
+        self.paused_until = Some(until);
+        self.commit_locks(|_| true);
+    }
+
+    /// Does the work that is due at `now`: commits locks older than `LOCK_COMMIT_DELAY`, ends expired locks, and makes
+    /// waiting records available once they are due.
+    pub(crate) fn run_timers(&mut self, now: Now) {
+        self.paused_until.take_if(|until| *until <= now.instant);
+        self.commit_locks(|since| since + LOCK_COMMIT_DELAY <= now.instant);
+        while let Some((_, offset)) = self.timers.first().copied().filter(|(due, _)| *due <= now.instant) {
+            self.timers.pop_first();
+            let Some(record) = self.records.get_mut(&offset) else { continue };
+            record.timer = None;
+            self.scheduled -= usize::from(std::mem::take(&mut record.is_scheduled));
+            if record.state.phase == RecordPhase::Available && now.confirmed.is_none() {
+                self.set_aside(offset, now.instant + CONFIRMATION_INTERVAL);
+            } else if let RecordPhase::Waiting { .. } | RecordPhase::Available = record.state.phase {
+                record.state.phase = RecordPhase::Available;
+                self.enter(offset, now);
+            } else if record.lease.is_some() {
+                self.notify(offset, false);
+                self.end_unreported(offset, FailureCause::Timeout, true, now);
+            } else {
+                // This lock comes from an earlier leader, and no member has claimed it in time. Release the record,
+                // because a failover must not count as a failed attempt.
+                self.release(offset);
+            }
+        }
+    }
+
+    /// Queues a notice for the member that holds a record, if there is one.
+    fn notify(&mut self, offset: Offset, is_cancellation: bool) {
+        let Some(record) = self.records.get(&offset) else { return };
+        let lock_id = record.state.lock_id;
+        self.notices.extend(record.member_id().cloned().map(|member_id| Notice {
+            member_id,
+            offset,
+            lock_id,
+            is_cancellation,
+        }));
+    }
+
+    /// Schedules a record's lock to be committed.
+    fn commit_lock(&mut self, offset: Offset) {
+        self.updates.push_back(Update::Record { offset, is_read: offset < self.position, decision: None });
+    }
+
+    fn commit_locks(&mut self, is_due: impl Fn(Instant) -> bool) {
+        while let Some((since, offset, lock_id)) = self.uncommitted.front().copied() {
+            let held = self.records.get_mut(&offset);
+            if let Some(record) = held.filter(|record| record.state.lock_id == lock_id && record.lease.is_some()) {
+                if !is_due(since) {
+                    return;
+                }
+                self.timers.insert((*record.timer.get_or_insert(since + self.policy.lock), offset));
+                self.commit_lock(offset);
+            }
+            self.uncommitted.pop_front();
+        }
+    }
+
+    /// Checks whether deliveries pause for a moment, for a change of leader or for a commit.
+    pub(crate) fn is_interrupted(&self, now: Now) -> bool {
+        let is_overdue = self.commit_due().is_some_and(|due| due <= now.instant);
+        self.paused_until.is_some() || self.seek.is_some() || is_overdue
+    }
+
+    /// Returns when the commit in flight interrupts deliveries.
+    fn commit_due(&self) -> Option<Instant> {
+        self.in_flight.map(|(_, since)| since + COMMIT_OVERDUE)
+    }
+
+    fn is_paused(&self, now: Now) -> bool {
+        self.policy.is_paused || self.is_interrupted(now)
+    }
+
+    /// Restores a lock that a member claims to hold, provided that an earlier leader may have issued `lock_id` without
+    /// committing it.
+    fn adopt(&mut self, offset: Offset, lock_id: u64, holder: &Holder, now: Now) {
+        if !self.earlier_locks.contains(&lock_id) || offset >= self.takeover.delivered_end {
+            return;
+        }
+        let is_cancelled = match self.records.get(&offset) {
+            Some(record) if record.is_pending || record.state.lock_id >= lock_id => return,
+            Some(record) => match record.state.phase {
+                RecordPhase::Dead { .. } | RecordPhase::Blocking | RecordPhase::InTransaction { .. } => return,
+                RecordPhase::Locked { is_cancelled, .. } => is_cancelled,
+                RecordPhase::Available | RecordPhase::Waiting { .. } => false,
+            },
+            None => {
+                let is_new =
+                    offset >= self.position && self.committed.ending(offset).is_none() && !self.is_parked(offset);
+                if !is_new || self.in_progress() >= 2 * self.policy.unsettled_max {
+                    return;
+                }
+                self.track(offset, UnsettledRecord::default());
+                false
+            }
+        };
+        self.notify(offset, false);
+        if let Some(record) = self.leave(offset) {
+            (record.state.phase, record.state.lock_id) =
+                (RecordPhase::Locked { since_ms: now.ms, is_cancelled, is_detached: holder.is_detached }, lock_id);
+        }
+        self.enter(offset, now);
+        self.commit_lock(offset);
+    }
+
+    /// Lists the records that a member holds.
+    pub(crate) fn held_by(&self, holder: &Holder) -> Vec<Offset> {
+        let held = self.records.iter().filter(|(_, record)| record.member_id() == Some(&holder.member_id));
+        held.map(|(offset, _)| *offset).collect()
+    }
+
+    /// Called when a delivery ends without success. If the record was cancelled meanwhile, settles it as cancelled and
+    /// returns `None`. Otherwise returns its state.
+    fn unless_cancelled(&mut self, offset: Offset) -> Option<UnsettledRecord> {
+        let state = self.records.get(&offset)?.state;
+        if let RecordPhase::Locked { is_cancelled: true, .. } | RecordPhase::InTransaction { is_cancelled: true, .. } =
+            state.phase
+        {
+            self.end(offset, Ending::Cancelled);
+            return None;
+        }
+        Some(state)
+    }
+
+    fn release(&mut self, offset: Offset) {
+        self.release_to(offset, RecordPhase::Available);
+    }
+
+    fn release_to(&mut self, offset: Offset, phase: RecordPhase) {
+        let Some(state) = self.unless_cancelled(offset) else { return };
+        // A job may snooze forever, and must still have free releases.
+        let is_counted = phase == RecordPhase::Available || state.releases < RELEASES_FREE / 2;
+        let releases = state.releases.saturating_add(is_counted.into());
+        self.decide(offset, Decision::Keep(UnsettledRecord { phase, releases, ..state }, None));
+    }
+
+    /// Counts a failed attempt. The record is delivered again after a delay, or is dead if it has no attempts left.
+    fn fail(
+        &mut self,
+        offset: Offset,
+        cause: FailureCause,
+        (member, reason): (Option<Arc<str>>, Option<Arc<str>>),
+        delay: Option<Duration>,
+        now: Now,
+    ) {
+        let Some(state) = self.unless_cancelled(offset) else { return };
+        let attempts = state.attempts.saturating_add(1);
+        let phase = if cause == FailureCause::Rejected || self.policy.attempts_max.is_some_and(|max| attempts >= max) {
+            self.dead_phase(cause)
+        } else {
+            let backoff = self.policy.backoff.saturating_mul(1 << state.attempts.min(30)).min(self.policy.backoff_max);
+            let delay = delay.unwrap_or_else(|| backoff.mul_f64(0.5 + self.jitter.f64() / 2.0));
+            RecordPhase::Waiting { due_ms: now.due_after(delay) }
+        };
+        let failure = Failure { offset, attempts, cause, member, reason, previous: state.last_failure };
+        self.decide(offset, Decision::Keep(UnsettledRecord { phase, attempts, ..state }, Some(Box::new(failure))));
+    }
+
+    /// Checks whether a record is isolated.
+    pub(crate) fn is_isolated(&self, offset: Offset) -> bool {
+        self.isolated.current == Some(offset) || self.isolated.is_waiting(offset)
+    }
+
+    /// Checks whether a share consumer must get the next record alone. Such a consumer fails its whole poll, so one bad
+    /// record would otherwise use up the attempts of its neighbours.
+    pub(crate) fn next_needs_own_poll(&mut self, now: Now) -> bool {
+        let Some(offset) = self.next_deliverable(now) else { return false };
+        let shared_max = self.policy.attempts_max.map_or(SHARED_ATTEMPTS_MAX, |max| max.saturating_sub(1).max(1));
+        self.is_isolated(offset) || self.records.get(&offset).is_some_and(|record| record.state.attempts >= shared_max)
+    }
+
+    /// Notes that the member that holds a record has started to process it.
+    pub(crate) fn note_start(&mut self, offset: Offset) {
+        if let Some(lease) = self.records.get_mut(&offset).and_then(|record| record.lease.as_mut()) {
+            lease.is_started = true;
+        }
+    }
+
+    /// Forgets the losses of a record, because a member has survived it or an operator has reset it.
+    fn clear_losses(&mut self, offset: Offset) {
+        self.records.entry(offset).and_modify(|record| (record.losses, record.is_isolated) = (0, false));
+    }
+
+    /// Ends the deliveries of a member that did not reconnect in time. `holds_one` says that the member holds a single
+    /// record in all partitions that this broker leads.
+    pub(crate) fn fail_all(&mut self, holder: &Holder, holds_one: bool, now: Now) {
+        // A member that reports starts may run further records from other brokers.
+        let holds_one = holds_one && !holder.reports_starts;
+        // Judge all records first: ending the delivery of one isolated record changes which one is current.
+        let judged = self.held_by(holder).into_iter().map(|offset| (offset, holds_one || self.is_isolated(offset)));
+        for (offset, is_to_blame) in judged.collect::<Vec<_>>() {
+            self.end_unreported(offset, FailureCause::MemberLost, is_to_blame, now);
+        }
+    }
+
+    /// Ends a delivery whose member has reported no outcome. Counts a failed attempt only if the member has started the
+    /// record, and the failure `is_to_blame`: it belongs to this record rather than to any of several.
+    fn end_unreported(&mut self, offset: Offset, cause: FailureCause, is_to_blame: bool, now: Now) {
+        let Some(record) = self.records.get_mut(&offset) else { return };
+        let Some(lease) = &record.lease else { return };
+        if (lease.is_started && is_to_blame) || record.state.releases >= RELEASES_FREE {
+            let member = Arc::clone(&lease.holder.member_id);
+            let is_used_up = cause == FailureCause::Timeout && lease.renewable_until <= now.instant;
+            let reason = is_used_up.then(|| "the job ran longer than lock_max_ms".into());
+            return self.fail(offset, cause, (Some(member), reason), None, now);
+        }
+        record.losses = record.losses.saturating_add(1);
+        // A queue that allows few attempts allows few uncounted ones too.
+        let losses_max = self.policy.attempts_max.map_or(LOSSES_MAX, |max| LOSSES_MAX.min(max.saturating_sub(1)));
+        record.is_isolated |= u32::from(record.losses) >= losses_max;
+        self.release(offset);
+    }
+
+    /// Accepts a record in the transaction that a producer has open in this partition.
+    ///
+    /// Unlike [`Dispatcher::settle`], this needs a valid lock, and refuses a settled record: its output may exist
+    /// already.
+    pub(crate) fn accept_in(
+        &mut self,
+        producer_id: ProducerId,
+        offset: Offset,
+        lock_id: u64,
+        holder: &Holder,
+        now: Now,
+    ) -> Settled {
+        self.adopt(offset, lock_id, holder, now);
+        let Some(record) = self.records.get(&offset) else { return Settled::Refused };
+        if record.is_pending {
+            return Settled::Later;
+        }
+        if record.state.lock_id != lock_id || record.member_id().is_some_and(|member| *member != holder.member_id) {
+            return Settled::Refused;
+        }
+        match record.state.phase {
+            RecordPhase::InTransaction { producer_id: other, .. } if other == producer_id => Settled::Already,
+            // A pending seek is about to revoke the lock.
+            RecordPhase::Locked { since_ms, is_cancelled, .. } if self.seek.is_none() => {
+                self.clear_losses(offset);
+                self.in_transactions.entry(producer_id).or_default().push(offset);
+                self.move_to(offset, RecordPhase::InTransaction { producer_id, is_cancelled });
+                Settled::Pending { held_ms: Some(now.ms_since(since_ms)) }
+            }
+            _ => Settled::Refused,
+        }
+    }
+
+    /// Applies the outcomes of transactions: a commit accepts the records, and an abort counts as a failed attempt.
+    /// `outcome_of` returns `None` for a producer whose transaction is open.
+    ///
+    /// Skips the records whose accept is not committed yet, so call this again after each commit.
+    pub(crate) fn end_transactions(&mut self, outcome_of: impl Fn(ProducerId) -> Option<TransactionOutcome>, now: Now) {
+        let ended =
+            self.in_transactions.keys().filter_map(|producer_id| Some((*producer_id, outcome_of(*producer_id)?)));
+        for (producer_id, outcome) in ended.collect::<Vec<_>>() {
+            for offset in self.in_transactions.remove(&producer_id).unwrap_or_default() {
+                if self.records.get(&offset).is_some_and(|record| record.is_pending) {
+                    self.in_transactions.entry(producer_id).or_default().push(offset);
+                } else if outcome == TransactionOutcome::Commit {
+                    self.end(offset, Ending::Accepted);
+                } else {
+                    self.fail(offset, FailureCause::Aborted, (None, None), None, now);
+                }
+            }
+        }
+    }
+
+    /// Checks whether a record still waits for the outcome of this producer's transaction.
+    pub(crate) fn awaits(&self, producer_id: ProducerId) -> bool {
+        self.in_transactions.contains_key(&producer_id)
+    }
+
+    /// Checks whether any record waits for the outcome of a transaction.
+    pub(crate) fn has_transactions(&self) -> bool {
+        !self.in_transactions.is_empty()
+    }
+
+    /// Checks whether a record's accept in a transaction is committed, and the outcome is not.
+    pub(crate) fn is_in_transaction(&self, offset: Offset) -> bool {
+        self.records.get(&offset).is_some_and(|record| matches!(record.state.phase, RecordPhase::InTransaction { .. }))
+    }
+
+    /// Makes the commit of the current [`Dispatcher::ticket`] prove that this dispatcher knows the replicated state,
+    /// whose version is `stored_version`, and that no change of an earlier dispatcher can still be applied.
+    ///
+    /// Any commit proves both, because a change applies to one version only.
+    pub(crate) fn fence(&mut self, stored_version: u64) {
+        if self.updates.is_empty() && (self.done == Ticket::default() || self.committed.version != stored_version) {
+            self.advance_frontier(Offset::ZERO, 0);
+        }
+    }
+
+    /// Returns a ticket that covers all decisions made so far. Pass it to `is_committed` to learn when they are
+    /// durable.
+    pub(crate) fn ticket(&self) -> Ticket {
+        Ticket(self.done.0 + self.updates.len() as u64)
+    }
+
+    /// Checks whether all decisions up to a ticket are committed.
+    pub(crate) fn is_committed(&self, ticket: Ticket) -> bool {
+        ticket <= self.done
+    }
+
+    /// Returns the next change to commit, if there is one. Returns `None` while the previous change is in flight.
+    pub(crate) fn next_change(&mut self, now: Now) -> Option<QueueChange> {
+        if self.in_flight.is_some() || (self.updates.is_empty() && self.seek.is_none()) {
+            return None;
+        }
+        let QueueSummary { version, frontier, .. } = self.committed;
+        let mut change = QueueChange {
+            queue: self.takeover.queue,
+            version,
+            frontier,
+            seek: (version == 0).then_some(Seek { offset: frontier, last_lock: 0 }),
+            // Reserves the next block of lock IDs when half of the current one is used.
+            lock_blocks: ((self.last_lock + LOCK_BLOCK / 2) / LOCK_BLOCK)
+                .saturating_sub(self.takeover.epoch.get().into()),
+            dead_letter_writer: self.new_writer,
+            ..QueueChange::default()
+        };
+        if let Some(offset) = self.seek.filter(|_| self.updates.is_empty()) {
+            self.in_flight = Some((0, now.instant));
+            return Some(QueueChange {
+                frontier: offset,
+                seek: Some(Seek { offset, last_lock: self.last_lock }),
+                ..change
+            });
+        }
+        let taken = self.collect_updates(&mut change);
+        change.message_ids = self.message_ids.within(frontier..change.frontier);
+        change.forget = self.take_forget(taken == self.updates.len());
+        self.in_flight = Some((taken, now.instant));
+        Some(change)
+    }
+
+    /// Commits where a queue without state starts, so that the next leader does not choose a later offset.
+    pub(crate) fn commit_start(&mut self) {
+        self.advance_frontier(self.committed.frontier, 0);
+    }
+
+    /// Checks whether the change in flight is a seek. After its commit, a new dispatcher must replace this one.
+    pub(crate) fn is_seeking(&self) -> bool {
+        matches!(self.in_flight, Some((0, _)))
+    }
+
+    /// Applies the in-flight change, now committed at log index `index`. `summary` is the state after that entry. Calls
+    /// `decided` for each record whose decision is now durable.
+    pub(crate) fn committed(
+        &mut self,
+        index: RaftIndex,
+        summary: QueueSummary,
+        now: Now,
+        mut decided: impl FnMut(Offset),
+    ) {
+        let Some((taken, _)) = self.in_flight.take() else { return };
+        self.next_delayed_ms = next_delayed_ms(&summary);
+        self.new_writer.take_if(|writer| summary.dead_letter_writer == Some(*writer));
+        self.committed = summary;
+        self.done.0 += taken as u64;
+        let mut keys = Vec::new();
+        for _ in 0..taken {
+            let Some(Update::Record { offset, decision: Some(decision), .. }) = self.updates.pop_front() else {
+                continue;
+            };
+            decided(offset);
+            self.discarded.remove(&offset);
+            if let Decision::Keep(state, failure) = decision {
+                let last_failure = failure.map(|_| index).or(state.last_failure);
+                if let Some(record) = self.records.get_mut(&offset) {
+                    record.state = UnsettledRecord { order: record.state.order, last_failure, ..state };
+                }
+                self.enter(offset, now);
+            } else if let Some(mut record) = self.records.remove(&offset) {
+                let order = record.state.order;
+                self.sizes.set(offset, &mut record, false);
+                if matches!(decision, Decision::Block) && self.policy.length_bytes_max.is_some() {
+                    self.sizes.park(offset, record.value_bytes);
+                }
+                match decision {
+                    Decision::Block => self.keys.parked(order, offset),
+                    _ => self.keys.deactivate(order),
+                }
+                keys.extend(order.key().map(|_| order));
+            }
+        }
+        keys.into_iter().for_each(|order| self.unblock(order, now));
+        if self.updates.is_empty() {
+            self.updates.shrink_to(1024);
+        }
+    }
+
+    /// Adds the oldest pending updates to `change`, up to its size limit. Returns how many it added.
+    fn collect_updates(&self, change: &mut QueueChange) -> usize {
+        let (mut unsettled, mut settled, mut untracked) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let (mut taken, mut bytes) = (0, 0);
+        while let Some(update) = self.updates.get(taken).filter(|_| bytes < CHANGE_BYTES_MAX) {
+            taken += 1;
+            let (offset, is_read, decision) = match update {
+                Update::Record { offset, is_read, decision } => (*offset, *is_read, decision),
+                Update::Frontier { frontier, missed } => {
+                    (change.frontier, change.missed) = (change.frontier.max(*frontier), *missed);
+                    break;
+                }
+            };
+            bytes += 16;
+            if is_read {
+                change.frontier = change.frontier.max(offset.next());
+            }
+            let current = || self.records.get(&offset).map_or_default(|record| record.state);
+            match decision {
+                None => {
+                    if let state @ UnsettledRecord { phase: RecordPhase::Locked { .. }, .. } = current() {
+                        unsettled.insert(offset, state);
+                    }
+                }
+                Some(Decision::Keep(state, failure)) => {
+                    unsettled.insert(offset, UnsettledRecord { order: current().order, ..*state });
+                    change.failures.extend(failure.as_deref().cloned());
+                    bytes += if failure.is_some() { 256 } else { 0 };
+                }
+                Some(Decision::End(ending, result)) => {
+                    change.accepted += u64::from(*ending == Ending::Accepted);
+                    change.results.extend(result.clone().map(|value| TaskResult { offset, value }));
+                    bytes += result.as_ref().map_or(0, Bytes::len);
+                    match ending {
+                        Ending::Accepted if is_read => settled.push(offset),
+                        _ => change.endings.insert(offset, ending.bits()),
+                    }
+                }
+                Some(Decision::Delay(due_ms)) => {
+                    change
+                        .delayed
+                        .insert(offset, Delay { due_ms: *due_ms, priority: current().order.priority() }.bits());
+                }
+                Some(Decision::Block) => change.blocked.insert(offset, current().order.bits()),
+            }
+            if !matches!(decision, None | Some(Decision::Keep(..))) {
+                unsettled.remove(&offset);
+                untracked.push(offset);
+            }
+        }
+        untracked.sort_unstable();
+        // A record below the frontier counts as settled unless the replicated state lists it. So the change must list
+        // every unsettled record between the old frontier and the new one.
+        for (offset, record) in self.records.range(self.committed.frontier..change.frontier) {
+            // A record with an ending, or a parked one, stays so until its own update is committed.
+            let is_listed = || self.committed.ending(*offset).is_some() || self.is_parked(*offset);
+            if untracked.binary_search(offset).is_err() && !is_listed() {
+                unsettled.entry(*offset).or_insert_with(|| record.state);
+            }
+        }
+        settled.sort_unstable();
+        change.settled = settled.into_iter().collect();
+        change.unsettled = RecordRun::group(unsettled);
+        change.failures.sort_by_key(|failure| failure.offset);
+        taken
+    }
+
+    /// Returns which old outcomes, results and message IDs the next change removes from the replicated state.
+    fn take_forget(&mut self, has_all_updates: bool) -> Option<Forget> {
+        let excess = |map: &OffsetMap, max: usize| {
+            let first_kept = map.len().checked_sub(max).and_then(|over| map.iter().nth(over + max / 10));
+            first_kept.map_or(Offset::ZERO, |(offset, _)| offset)
+        };
+        let mut forget = std::mem::take(&mut self.forget);
+        forget.endings_below = forget.endings_below.max(excess(&self.committed.endings, ENDINGS_MAX));
+        forget.results_below = forget.results_below.max(excess(&self.committed.results, RESULTS_MAX));
+        // Remove expired message IDs only if this change includes all pending decisions, because one of them may drop a
+        // duplicate. If the ID were removed and that decision lost, the next leader would deliver the duplicate.
+        if has_all_updates {
+            forget.ids_below = self.message_ids.remove_forgotten();
+        }
+        (forget != Forget::default()).then_some(forget)
+    }
+
+    /// Calls `count` for the records that the change in flight removes. Call it once that is committed, and before
+    /// [`Dispatcher::committed`].
+    pub(crate) fn count_removals(&self, has_dead_letter_topic: bool, mut count: impl FnMut(Removal, u64)) {
+        let Some((taken, _)) = self.in_flight else { return };
+        if let Some(target) = self.seek.filter(|_| self.is_seeking()) {
+            return count(Removal::JobDiscarded, self.unsettled_below(target));
+        }
+        for update in self.updates.iter().take(taken) {
+            match update {
+                Update::Frontier { missed, .. } => count(Removal::JobMissed, *missed),
+                Update::Record { offset, decision: Some(decision), .. } => {
+                    if let Some(removal) = self.removal(*offset, decision, has_dead_letter_topic) {
+                        count(removal, 1);
+                    }
+                }
+                Update::Record { decision: None, .. } => {}
+            }
+        }
+    }
+
+    fn removal(&self, offset: Offset, decision: &Decision, has_dead_letter_topic: bool) -> Option<Removal> {
+        match decision {
+            Decision::End(ending, _) => match ending {
+                Ending::Accepted => self.discarded.contains(&offset).then_some(Removal::JobDiscarded),
+                Ending::Dead { .. } => (!has_dead_letter_topic).then_some(Removal::DeadLetterDropped),
+                Ending::Cancelled => Some(Removal::JobCancelled),
+                Ending::Expired => Some(Removal::JobExpired),
+                Ending::Duplicate { .. } => Some(Removal::JobDuplicate),
+                Ending::Missed => Some(Removal::JobMissed),
+                Ending::Compacted => Some(Removal::JobCompacted),
+            },
+            Decision::Keep(UnsettledRecord { phase: RecordPhase::Dead { cause, .. }, .. }, _) => Some(match cause {
+                FailureCause::Expired => Removal::JobExpired,
+                FailureCause::Overflow => Removal::JobOverflow,
+                FailureCause::Rejected => Removal::JobRejected,
+                FailureCause::Retention => Removal::JobEvicted,
+                FailureCause::InvalidHeader | FailureCause::Undecodable => Removal::JobInvalid,
+                FailureCause::Retry | FailureCause::Timeout | FailureCause::MemberLost | FailureCause::Aborted => {
+                    Removal::JobFailed
+                }
+            }),
+            Decision::Keep(..) | Decision::Delay(_) | Decision::Block => None,
+        }
+    }
+
+    fn unsettled_below(&self, end: Offset) -> u64 {
+        let parked = self.committed.delayed.iter().chain(self.committed.blocked.iter());
+        let parked = parked.filter(|(offset, _)| *offset < end && !self.records.contains_key(offset));
+        (self.records.range(..end).count() + parked.count()) as u64 + self.unread(end)
+    }
+
+    /// Continues with the time that the partition has lost before this dispatcher.
+    pub(crate) fn inherit_lost_time(&mut self, lost: LostTime) {
+        self.expiry.lost = lost;
+    }
+
+    /// Adds a period in which this broker did not run, or the partition had no majority or could not be read.
+    pub(crate) fn note_outage(&mut self, period: Range<Instant>) {
+        self.expiry.lost.add(period);
+    }
+
+    /// Returns the lost time for the next dispatcher.
+    pub(crate) fn lost_time(&self) -> LostTime {
+        self.expiry.lost.clone()
+    }
+
+    /// Gives the members of the previous leader time to reach this one.
+    pub(crate) fn await_members(&mut self, now: Now) {
+        let waits = &mut self.expiry;
+        waits.outage = Some(waits.lost.note_takeover(now.instant)..now.instant);
+        let has_had_demand = std::mem::take(&mut waits.lost.has_had_demand);
+        let wait = if waits.lost.is_unstable(now.instant) && !has_had_demand { UNSTABLE_WAIT } else { MEMBERS_AWAITED };
+        waits.members_awaited_until = Some(now.instant + wait);
+    }
+
+    /// Notes the time that the cluster has lost, and the append time of the partition's last entry.
+    pub(crate) fn note_cluster_time(&mut self, cluster: Option<RunningTime>, last_append_ms: i64) {
+        self.expiry.cluster = cluster;
+        self.expiry.last_append_ms = last_append_ms;
+    }
+
+    /// Notes whether the queue has a topic for dead letters. Without one, it drops expired records.
+    pub(crate) fn note_dead_letter_topic(&mut self, has_dead_letter_topic: bool) {
+        self.expiry.has_dead_letter_topic = has_dead_letter_topic;
+    }
+
+    /// Notes the time, and follows a jump.
+    pub(crate) fn note_time(&mut self, now: Now) {
+        let Some(last) = self.expiry.last_now.replace(now) else { return };
+        if now.ms < last.ms {
+            // The cached records were read by a clock that was ahead.
+            self.cache.start_lifetimes_by(now.ms);
+        }
+        if now.ms_at(last.instant).saturating_sub(last.ms) > DRIFT_MAX_MS {
+            self.advance_timers(now);
+        }
+    }
+
+    /// Sets the timers of waiting records again, because the monotonic clock has not followed a jump forwards.
+    fn advance_timers(&mut self, now: Now) {
+        for (offset, record) in &mut self.records {
+            if let (RecordPhase::Waiting { due_ms }, Some(timer)) = (record.state.phase, &mut record.timer) {
+                self.timers.remove(&(*timer, *offset));
+                *timer = now.at(due_ms).min(*timer);
+                self.timers.insert((*timer, *offset));
+            }
+        }
+    }
+
+    /// Notes whether a member has room for a record. Call it before and after deliveries.
+    pub(crate) fn note_demand(&mut self, is_wanted: bool, now: Now) {
+        let is_wanted = is_wanted && !self.policy.is_paused;
+        // A member without room may only be waiting for the commit of its settlements.
+        let is_attended = is_wanted || self.expiry.has_members && !self.policy.is_paused;
+        let is_interrupted = self.paused_until.is_some() || is_attended && self.is_interrupted(now);
+        let waits = &mut self.expiry;
+        waits.wanted_since = is_wanted.then(|| waits.wanted_since.unwrap_or(now.instant));
+        waits.members_awaited_until.take_if(|until| is_wanted || *until <= now.instant);
+        let is_lost = is_interrupted || waits.members_awaited_until.is_some();
+        if is_wanted && !is_lost && waits.lost.is_ongoing() && self.policy.limits_length() {
+            let wait = if waits.lost.is_unstable(now.instant) { UNSTABLE_WAIT } else { CATCH_UP };
+            waits.catch_up_until.get_or_insert(now.instant + wait);
+        }
+        waits.lost.has_had_demand |= is_wanted;
+        waits.lost.note(is_lost, now.instant);
+    }
+
+    /// Notes whether the dispatcher is ready to read, and whether the log has records that it has not read.
+    pub(crate) fn note_reading(&mut self, is_ready: bool, has_unread: bool) {
+        self.expiry.is_following = is_ready && (self.expiry.is_following || !has_unread);
+    }
+
+    /// Returns the obstacle for a record whose time is over, or seems so.
+    fn check_expiry(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
+        let is_over = |ms| self.expires_ms(offset, state, terms, Now { ms, ..now }).is_some_and(|end_ms| end_ms <= ms);
+        if let Some(time) = now.confirmed.filter(|time| is_over(time.ms())) {
+            let is_by_ttl = self.end_of_lifetime(offset, state, terms, now).is_some_and(|end_ms| end_ms <= time.ms());
+            let is_disputed = !is_by_ttl && terms.deadline_ms.is_some_and(|ms| self.is_disputed(ms, time.ms()));
+            return Some(if is_disputed { Obstacle::Disputed } else { Obstacle::Expired(time) });
+        }
+        let may_be_late = now.confirmed.is_none() && terms.deadline_ms.is_some_and(|ms| ms <= now.ms);
+        (may_be_late || terms.deliver_ms > Some(now.ms) && is_over(now.ms)).then_some(Obstacle::Unconfirmed)
+    }
+
+    /// Returns when a record expires, unless it never does, its time to live stands still, or queues are frozen.
+    fn expires_ms(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
+        let ends_ms = terms.deadline_ms.into_iter().chain(self.end_of_lifetime(offset, state, terms, now));
+        ends_ms.min().filter(|_| !self.policy.is_frozen)
+    }
+
+    fn end_of_lifetime(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
+        let lifetime = terms.lifetime.filter(|_| !self.expiry.lost.is_ongoing())?;
+        let end_ms = self.end_of(lifetime, self.records.get(&offset).and_then(|record| record.arrived), now);
+        // If a member has been waiting since before that end, only the queue has kept the record from it.
+        let is_owed = self.expiry.wanted_since.is_some_and(|since| now.ms_at(since) < end_ms)
+            && state.attempts == 0
+            && state.releases == 0
+            && terms.deliver_ms < Some(end_ms)
+            && self.committed.blocked.get(offset).is_none();
+        (!is_owed).then_some(end_ms)
+    }
+
+    /// Returns the lost time of the cluster, if it matters because expired records are dropped.
+    fn cluster_time(&self) -> Option<&RunningTime> {
+        self.expiry.cluster.as_ref().filter(|_| self.policy.drops_expired || !self.expiry.has_dead_letter_topic)
+    }
+
+    fn is_disputed(&self, deadline_ms: i64, now_ms: i64) -> bool {
+        self.cluster_time().is_some_and(|time| time.disputed(now_ms).any(|lost| lost.contains(&deadline_ms)))
+    }
+
+    /// Drops or dead-letters a record that has expired by the given time.
+    fn expire(&mut self, offset: Offset, _: ConfirmedTime) {
+        if self.policy.drops_expired {
+            self.end(offset, Ending::Expired);
+        } else {
+            self.dead_letter(offset, FailureCause::Expired, None);
+        }
+    }
+
+    /// Keeps an available record out of the deliveries until `due`. Commits nothing.
+    fn set_aside(&mut self, offset: Offset, due: Instant) {
+        let Some(record) = self.leave(offset) else { return };
+        record.timer = Some(due);
+        self.timers.insert((due, offset));
+    }
+
+    /// Returns when the next record expires, or a wait for members ends.
+    fn next_expiry(&self, now: Now) -> Option<Instant> {
+        let expires_ms = self.available.next().and_then(|offset| {
+            let state = self.records.get(&offset).map(|record| &record.state).filter(|it| !it.order.is_reset())?;
+            self.expires_ms(offset, state, &self.cache.get(offset)?.terms, now)
+        });
+        let expiry =
+            expires_ms.map(|ms| if ms > now.ms { now.wake_at(ms) } else { now.instant + CONFIRMATION_INTERVAL });
+        let ends = [expiry, self.expiry.members_awaited_until, self.expiry.catch_up_until];
+        ends.into_iter().flatten().filter(|end| *end > now.instant).min()
+    }
+
+    fn end_of(&self, Lifetime { from_ms, ttl }: Lifetime, arrived: Option<Instant>, now: Now) -> i64 {
+        let after = |from_ms: i64, span: Duration| {
+            let of_cluster = self.cluster_time().into_iter().flat_map(|time| time.lost_between(from_ms, now.ms));
+            let lost: Periods = self.expiry.lost.ending_after(from_ms, now).chain(of_cluster).collect();
+            lost.after(from_ms, span)
+        };
+        let own_end_ms = after(arrived.map_or(from_ms, |arrived| from_ms.max(now.ms_at(arrived))), ttl);
+        // An outage revives no record that had expired before it.
+        let was_alive = |outage: &&Range<Instant>| own_end_ms > now.ms_at(outage.start) - millis(FAILURE_UNNOTICED);
+        let outage = self.expiry.outage.as_ref().filter(was_alive);
+        outage.map_or(own_end_ms, |outage| after(now.ms_at(outage.end), ttl.min(FAILURE_UNNOTICED)).max(own_end_ms))
+    }
+
+    /// Returns the log end offset from which the partition refuses records, if the queue makes it do so. Unread records
+    /// count as waiting.
+    pub(crate) fn full_at(&self) -> Option<Offset> {
+        if !self.policy.refuses_overflow {
+            return None;
+        }
+        if self.policy.length_bytes_max.is_some_and(|max| self.waiting_bytes() >= max) {
+            return Some(self.position);
+        }
+        let room = self.policy.length_max?.saturating_sub(self.length + self.unread_counts.records);
+        Some(Offset::new(self.counted_end().get().saturating_add(room as u64).min(Offset::MAX.get())))
+    }
+
+    /// Checks whether the queue exceeds a limit, and must only report that.
+    pub(crate) fn is_overfull(&self) -> bool {
+        !self.policy.drops_overflow && !self.policy.refuses_overflow && (self.excess() > 0 || self.has_excess_bytes())
+    }
+
+    /// Dead-letters the oldest waiting records while there are too many, a limited number per call. Spares records
+    /// that are not due yet, and all records while it is the cluster that keeps them from the members.
+    pub(crate) fn drop_overflow(&mut self, now: Now) {
+        if !self.policy.limits_length()
+            || !self.policy.drops_overflow
+            || self.seek.is_some()
+            || self.protects_mirrored()
+        {
+            return;
+        }
+        let is_delivering = self.expiry.wanted_since.is_some() && self.available.len() > 0;
+        if is_delivering || self.expiry.lost.is_ongoing() || self.expiry.catch_up_until > Some(now.instant) {
+            return;
+        }
+        let excess = self.excess();
+        if excess == 0 && !self.has_excess_bytes() {
+            self.expiry.catch_up_until = None;
+            return;
+        }
+        // A counted record may have expired or been settled since, which shows when it is read.
+        if self.unread_counts.records > 0 && self.may_grow && self.wanted(true) > 0 {
+            return;
+        }
+        let room = EVICTING_MAX.saturating_sub(self.updates.len() + self.dead.len());
+        let oldest = if excess > 0 { self.oldest_waiting(excess.min(room)) } else { self.oldest_bytes(room) };
+        for offset in oldest {
+            // The oldest record goes first, so wait for the commit of its decision.
+            if self.records.get(&offset).is_some_and(|record| record.is_pending) {
+                return;
+            }
+            self.unpark(offset);
+            self.dead_letter(offset, FailureCause::Overflow, None);
+        }
+    }
+
+    /// Returns the offset from which the queue must count records that it has no room to track.
+    pub(crate) fn uncounted(&self) -> Option<Offset> {
+        (self.policy.limits_unread() && !self.policy.is_restoring).then(|| self.counted_end())
+    }
+
+    /// Counts the records that were read from `from` up to `next_offset`, except duplicates and those not due.
+    pub(crate) fn count(&mut self, from: Offset, records: &[QueuedRecord], next_offset: Offset, now: Now) {
+        if self.uncounted() != Some(from) {
+            return;
+        }
+        self.mirrored.note(records);
+        for QueuedRecord { content, terms, .. } in records {
+            let offset = Offset::new(content.offset);
+            if offset < from || terms.is_excluded {
+                continue;
+            }
+            let is_duplicate = terms.message_id.is_some_and(|(hash, append_ms)| {
+                let id = MessageId { offset, append_ms, hash };
+                self.unread_counts.is_duplicate(id, millis(self.policy.dedup_window), &self.message_ids)
+            });
+            let has_state =
+                self.records.contains_key(&offset) || self.is_parked(offset) || self.committed.ending(offset).is_some();
+            if !has_state && !is_duplicate && terms.deliver_ms <= Some(now.ms) {
+                self.unread_counts.add(offset, terms.value_bytes);
+            }
+        }
+        self.unread_counts.end = from.max(next_offset);
+    }
+
+    /// Returns tracked or blocked records whose sizes the queue needs.
+    pub(crate) fn unmeasured(&self) -> Vec<Offset> {
+        if self.policy.length_bytes_max.is_some() { self.sizes.unknown().collect() } else { Vec::new() }
+    }
+
+    /// Notes the sizes of records. An entry is `None` if the log no longer has the record.
+    pub(crate) fn measure(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
+        for (offset, found) in records {
+            let value_bytes = found.map_or(0, |found| found.terms.value_bytes);
+            match self.records.get_mut(&offset) {
+                Some(record) => self.sizes.learn(offset, record, value_bytes),
+                None => self.sizes.learn_parked(offset, value_bytes),
+            }
+        }
+    }
+
+    /// Starts or stops to keep the sizes of blocked records. Only a limit of bytes needs that memory.
+    fn size_blocked(&mut self) {
+        for (offset, _) in self.committed.blocked.iter() {
+            self.sizes.unpark(offset);
+            if self.policy.length_bytes_max.is_some() && !self.records.contains_key(&offset) {
+                self.sizes.park(offset, None);
+            }
+        }
+    }
+
+    fn describe_length(&self) -> v1::QueueLength {
+        v1::QueueLength {
+            records: (self.length + self.unread_counts.records) as u64,
+            bytes: self.waiting_bytes(),
+            end_offset: self.sizes.unknown().take(1).fold(self.counted_end(), Offset::min).get(),
+        }
+    }
+
+    fn counted_end(&self) -> Offset {
+        self.unread_counts.end.max(self.position)
+    }
+
+    fn waiting_bytes(&self) -> u64 {
+        self.sizes.bytes + self.unread_counts.bytes
+    }
+
+    /// Counts the records beyond `length_max`.
+    fn excess(&self) -> usize {
+        let over = self.policy.length_max.and_then(|max| (self.length + self.unread_counts.records).checked_sub(max));
+        over.map_or(0, |over| over.saturating_sub(self.not_due()))
+    }
+
+    fn has_excess_bytes(&self) -> bool {
+        self.policy.length_bytes_max.is_some_and(|max| self.waiting_bytes() > max)
+    }
+
+    fn oldest_waiting(&self, count: usize) -> Vec<Offset> {
+        let tracked = self.records.iter().filter(|(_, record)| record.is_waiting && !record.is_scheduled);
+        let mut oldest: Vec<Offset> = tracked.map(|(offset, _)| *offset).take(count).collect();
+        let blocked = self.committed.blocked.iter().map(|(offset, _)| offset);
+        oldest.extend(blocked.filter(|offset| !self.records.contains_key(offset)).take(count));
+        oldest.sort_unstable();
+        oldest.truncate(count);
+        oldest
+    }
+
+    /// Returns up to `count` of the oldest records, without which the others fit into `length_bytes_max`.
+    fn oldest_bytes(&self, count: usize) -> Vec<Offset> {
+        let mut bytes = self.waiting_bytes();
+        let mut oldest = Vec::new();
+        let tracked = self.records.iter().filter(|(_, record)| record.counts_bytes).take(count);
+        let mut counted: Vec<_> = tracked.map(|(offset, record)| (*offset, record.value_bytes)).collect();
+        counted.extend(self.sizes.parked().take(count));
+        counted.sort_unstable();
+        // A record of unknown size is not in the total either, so the later ones exceed the limit without it.
+        for (offset, value_bytes) in counted.into_iter().take(count) {
+            if Some(bytes) <= self.policy.length_bytes_max {
+                break;
+            }
+            bytes -= u64::from(value_bytes.unwrap_or(0));
+            oldest.push(offset);
+        }
+        oldest
+    }
+
+    /// Counts the records that only wait for their delivery time, or for the commit that begins or ends this wait.
+    fn not_due(&self) -> usize {
+        let mut count = self.committed.delayed.len() + self.scheduled;
+        for update in &self.updates {
+            let Update::Record { offset, decision: Some(decision), .. } = update else { continue };
+            if self.committed.delayed.get(*offset).is_some() {
+                count -= usize::from(self.records.get(offset).is_some_and(|record| !record.is_waiting));
+            } else if let Decision::Keep(state, _) = decision {
+                count += usize::from(state.lock_id == 0 && matches!(state.phase, RecordPhase::Waiting { .. }));
+            } else {
+                count += usize::from(matches!(decision, Decision::Delay(_)));
+            }
+        }
+        count
+    }
+
+    /// Checks whether the queue has read copied jobs, and the records after them are within its limits.
+    fn protects_mirrored(&self) -> bool {
+        let MirroredRecords { end, later_records, later_bytes, .. } = self.mirrored;
+        end > Offset::ZERO
+            && self.policy.length_max.is_none_or(|max| later_records <= max)
+            && self.policy.length_bytes_max.is_none_or(|max| later_bytes <= max)
+    }
+
+    /// If the record at `offset` was dropped as a duplicate, returns the offset of the original.
+    pub(crate) fn original(&self, offset: Offset) -> Option<Offset> {
+        let Ending::Duplicate { distance } = self.committed.ending(offset)? else { return None };
+        offset.get().checked_sub(distance).map(Offset::new).filter(|original| *original < offset)
+    }
+
+    /// Returns the record that the queue has read with this message ID, if it was appended at or after `since_ms`.
+    pub(crate) fn first_with_id(&self, hash: u128, since_ms: i64) -> Option<Offset> {
+        self.message_ids.find(hash).filter(|id| id.append_ms >= since_ms).map(|id| id.offset)
+    }
+
+    /// Checks whether a record is still unread, and no member or operator has referred to it.
+    pub(crate) fn is_untouched(&self, offset: Offset) -> bool {
+        let has_state = self.records.contains_key(&offset) || self.is_parked(offset);
+        offset >= self.position && !has_state && self.committed.ending(offset).is_none()
+    }
+
+    /// Drops a record as a duplicate before the queue reads it. Does nothing unless the record is untouched.
+    pub(crate) fn drop_duplicate(&mut self, offset: Offset, original: Offset) {
+        if self.is_untouched(offset) && original < offset && self.seek.is_none() {
+            self.track(offset, UnsettledRecord::default());
+            self.end(offset, Ending::Duplicate { distance: offset.get() - original.get() });
+        }
+    }
+
+    /// Applies an operator's action to a record below the last stable offset. `terms` is `None` if the log no longer
+    /// has the record. `may_grow` is false if the queue's state has reached its size limit.
+    pub(crate) fn change(
+        &mut self,
+        offset: Offset,
+        action: RecordAction,
+        terms: Option<&Terms>,
+        may_grow: bool,
+    ) -> Changed {
+        let known = self.records.get(&offset);
+        if self.seek.is_some()
+            || known.is_some_and(|known| known.is_pending || matches!(known.state.phase, RecordPhase::Dead { .. }))
+        {
+            return Changed::Later;
+        }
+        let has_room = may_grow && self.has_operator_room();
+        let phase = known.map(|known| known.state.phase);
+        if matches!(action, RecordAction::Reset | RecordAction::Redrive) {
+            return self.reset(offset, action == RecordAction::Redrive, terms, has_room);
+        }
+        if self.is_in_transaction(offset) {
+            return Changed::Later;
+        }
+        if phase.is_none() {
+            let is_new = offset >= self.position && self.committed.ending(offset).is_none();
+            let is_unsettled = self.is_parked(offset) || (is_new && terms.is_some_and(|terms| !terms.is_excluded));
+            if !is_unsettled {
+                return Changed::No;
+            }
+            if !has_room && (is_new || action == RecordAction::DeadLetter) {
+                return Changed::Full;
+            }
+            if !self.unpark(offset) {
+                self.unread_counts.remove(offset, terms.map_or(0, |terms| terms.value_bytes));
+                self.track(offset, UnsettledRecord::default());
+            }
+        }
+        match (action, phase) {
+            (RecordAction::DeadLetter, Some(RecordPhase::Blocking)) => return Changed::No,
+            (_, Some(RecordPhase::Blocking)) => self.end_dead(offset),
+            (RecordAction::Cancel, Some(RecordPhase::Locked { since_ms, is_detached, .. })) => {
+                let phase = RecordPhase::Locked { since_ms, is_cancelled: true, is_detached };
+                self.records.entry(offset).and_modify(|record| record.state.phase = phase);
+                self.notify(offset, true);
+                self.commit_lock(offset);
+            }
+            (RecordAction::Cancel, _) => self.end(offset, Ending::Cancelled),
+            (RecordAction::DeadLetter, _) => {
+                self.notify(offset, false);
+                self.dead_letter(offset, FailureCause::Rejected, Some("dead-lettered by an operator".into()));
+            }
+            _ => {
+                self.notify(offset, false);
+                self.discarded.insert(offset);
+                self.end(offset, Ending::Accepted);
+            }
+        }
+        Changed::Yes
+    }
+
+    fn has_operator_room(&self) -> bool {
+        self.in_progress() < self.policy.unsettled_max + OPERATOR_ROOM
+    }
+
+    fn reset(&mut self, offset: Offset, only_dead: bool, terms: Option<&Terms>, has_room: bool) -> Changed {
+        let phase = self.records.get(&offset).map(|record| record.state.phase);
+        let applies = match (phase, self.committed.ending(offset)) {
+            (Some(RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. }), _) => false,
+            (Some(RecordPhase::Blocking), _) | (None, Some(Ending::Dead { .. })) => true,
+            (Some(_), _) | (None, Some(_)) => !only_dead,
+            (None, None) if self.is_parked(offset) => !only_dead && self.committed.delayed.get(offset).is_some(),
+            (None, None) if offset >= self.position => false,
+            (None, None) if only_dead => offset < self.committed.known_from.max(self.log_start),
+            (None, None) => terms.is_none_or(|terms| !terms.is_excluded),
+        };
+        let order = match terms {
+            _ if !applies => return Changed::No,
+            Some(terms) if offset >= self.evict_below.max(self.log_start) => terms.order.reset(),
+            _ => return Changed::Missing,
+        };
+        match phase {
+            None if !has_room => return Changed::Full,
+            None => _ = self.track(offset, UnsettledRecord { order, ..UnsettledRecord::default() }),
+            Some(_) => self.learn_order(offset, order),
+        }
+        let Some(record) = self.records.get_mut(&offset) else { return Changed::No };
+        record.state.order = record.state.order.reset();
+        // The reset record must wait for its turn if other records with its key are unsettled. This holds even for a
+        // blocking dead letter: an operator may have dead-lettered it while another record with the key was in
+        // progress.
+        if matches!(phase, None | Some(RecordPhase::Blocking)) && self.keys.is_shared(record.state.order) {
+            self.decide(offset, Decision::Block);
+        } else {
+            self.restart(offset);
+        }
+        Changed::Yes
+    }
+
+    /// Makes a record available again after an operator's reset, and clears its failed attempts.
+    fn restart(&mut self, offset: Offset) {
+        // Assign a fresh lock ID that no member holds, so that late outcomes of earlier deliveries are rejected.
+        self.last_lock += 1;
+        self.clear_losses(offset);
+        let state = UnsettledRecord { lock_id: self.last_lock, ..UnsettledRecord::default() };
+        self.decide(offset, Decision::Keep(state, None));
+    }
+
+    /// Requests a seek, which runs once all earlier decisions are committed. Returns `false` if a seek to another
+    /// offset is pending, or a record waits for the outcome of a transaction.
+    pub(crate) fn seek(&mut self, offset: Offset) -> bool {
+        !self.has_transactions() && *self.seek.get_or_insert(offset) == offset
+    }
+
+    /// Queues a revocation for every record that a member holds.
+    pub(crate) fn revoke_all(&mut self) {
+        self.records.keys().copied().collect::<Vec<_>>().into_iter().for_each(|offset| self.notify(offset, false));
+    }
+
+    /// Lists the records that must still be copied to the dead-letter topic, ordered by dead-letter number.
+    pub(crate) fn dead(&self) -> impl Iterator<Item = DeadRecord> {
+        self.dead.values().filter_map(|offset| {
+            let UnsettledRecord { phase, attempts, last_failure, .. } = self.records.get(offset)?.state;
+            let RecordPhase::Dead { number, cause } = phase else { return None };
+            Some(DeadRecord { number, offset: *offset, attempts, cause, last_failure })
+        })
+    }
+
+    /// Settles the dead records with a number below `end`: they are in the dead-letter topic, or there is none.
+    pub(crate) fn settle_dead_letters(&mut self, end: u64) {
+        for offset in self.dead.range(..end).map(|(_, offset)| *offset).collect::<Vec<_>>() {
+            let has_key = self.records.get(&offset).is_some_and(|record| record.state.order.key().is_some());
+            let may_have_key = self.policy.orders_by_key && offset >= self.position;
+            if (has_key || may_have_key) && self.policy.blocks_on_dead_letter {
+                self.move_to(offset, RecordPhase::Blocking);
+            } else {
+                self.end_dead(offset);
+            }
+        }
+    }
+
+    /// Settles the dead records that retention has deleted as missed. Call this when they cannot be copied.
+    pub(crate) fn miss_deleted_dead(&mut self) {
+        for offset in self.dead.values().copied().filter(|offset| *offset < self.log_start).collect::<Vec<_>>() {
+            self.end(offset, Ending::Missed);
+        }
+    }
+
+    fn end_dead(&mut self, offset: Offset) {
+        let last_failure = self.records.get(&offset).and_then(|record| record.state.last_failure);
+        self.end(offset, Ending::Dead { last_failure: last_failure.unwrap_or_default() });
+    }
+
+    /// Returns the committed producer ID and target partition for dead letters. Returns `None` if there are none yet,
+    /// or while a replacement is being committed.
+    pub(crate) fn writer(&self) -> Option<DeadLetterWriter> {
+        self.committed.dead_letter_writer.filter(|_| self.new_writer.is_none())
+    }
+
+    /// Checks whether [`Dispatcher::set_writer`] must be called before dead letters can be written.
+    pub(crate) fn lacks_writer(&self) -> bool {
+        self.writer().or(self.new_writer).is_none()
+    }
+
+    pub(crate) fn set_writer(&mut self, writer: DeadLetterWriter) {
+        self.new_writer = Some(writer);
+        self.advance_frontier(Offset::ZERO, 0);
+    }
+
+    /// Forgets the oldest message IDs if the IDs outnumber the unsettled records. Call this when the state's size limit
+    /// prevents further reads. Otherwise the IDs alone would stall the queue until they expire.
+    pub(crate) fn make_room(&mut self) {
+        let unsettled = self.records.len() + self.committed.delayed.len() + self.committed.blocked.len();
+        if unsettled < self.message_ids.len() && self.available.len() == 0 && self.updates.is_empty() {
+            self.message_ids.forget_oldest();
+            self.advance_frontier(self.position, 0);
+        }
+    }
+
+    /// Forgets old history. Also commits the read position past skipped records, so that retention can delete them.
+    pub(crate) fn clean_up(&mut self, demands: CleanUp, now: Option<&RunningTime>) {
+        self.evict_below = demands.evict_below;
+        if demands.is_abandoned {
+            self.miss_below(demands.evict_below);
+        }
+        // Expire message IDs by the clock only if the queue has read the whole log, or needs the space. Otherwise an
+        // old ID may still be needed to detect a duplicate among the unread records.
+        let may_forget = self.position >= demands.high_watermark || demands.is_full;
+        if let Some(time) = now.filter(|_| may_forget) {
+            self.message_ids.forget_before(time.before(self.policy.dedup_window));
+        }
+        let (endings, results) = (&self.committed.endings, &self.committed.results);
+        let endings_below = if demands.is_full { self.committed.frontier } else { self.log_start };
+        if endings.first().is_some_and(|first| first < endings_below) {
+            self.forget.endings_below = endings_below;
+        }
+        if results.value_min().is_some_and(|index| index < demands.results_before.get()) {
+            self.forget.results_before = demands.results_before;
+        }
+        let next_tracked = self.records.range(self.committed.frontier..).next();
+        let frontier = next_tracked.map_or(self.position, |(offset, _)| self.position.min(*offset));
+        let forgets = self.forget != Forget::default() || self.message_ids.has_forgotten();
+        if forgets || frontier > self.committed.frontier {
+            self.advance_frontier(frontier, 0);
+        }
+    }
+
+    /// Evicts old unsettled records, a limited number per call. Records below `log_start` are already deleted, and are
+    /// settled as missed. Other records below `evict_below` are dead-lettered. Records that a member or a
+    /// transaction holds are left alone.
+    pub(crate) fn evict(&mut self, log_start: Offset) {
+        self.log_start = log_start;
+        self.miss_below(log_start);
+        let (end, room) =
+            (log_start.max(self.evict_below), EVICTING_MAX.saturating_sub(self.updates.len() + self.dead.len()));
+        if end == Offset::ZERO || self.seek.is_some() {
+            return;
+        }
+        let tracked = self.records.range(..end).filter(|(_, record)| {
+            let phase = record.state.phase;
+            !record.is_pending
+                && matches!(phase, RecordPhase::Available | RecordPhase::Waiting { .. } | RecordPhase::Blocking)
+        });
+        let parked = [&self.committed.delayed, &self.committed.blocked]
+            .into_iter()
+            .flat_map(|parked| parked.iter().map(|(offset, _)| offset).take_while(|offset| *offset < end));
+        let parked = parked.filter(|offset| !self.records.contains_key(offset));
+        for offset in tracked.map(|(offset, _)| *offset).chain(parked).take(room).collect::<Vec<_>>() {
+            self.unpark(offset);
+            match self.records.get(&offset).map(|record| record.state.phase) {
+                Some(RecordPhase::Blocking) => self.end_dead(offset),
+                _ if offset < log_start => self.end(offset, Ending::Missed),
+                _ => self.dead_letter(offset, FailureCause::Retention, None),
+            }
+        }
+    }
+
+    /// Skips the unread records below an offset, and counts them as missed.
+    fn miss_below(&mut self, end: Offset) {
+        if self.position < end {
+            let missed = self.unread(end);
+            self.position = end;
+            self.unread_counts.forget(|offsets| offsets.start < end);
+            self.forget.endings_below = self.forget.endings_below.max(end);
+            self.advance_frontier(end, missed);
+        }
+    }
+
+    /// Lists the first `count` records from the offset `from` on that are unsettled and below `read_offset`, or settled
+    /// and not below it. A dead record counts as unsettled while it is being copied, or blocks its key. So does
+    /// one that waits for the outcome of a transaction.
+    pub(crate) fn export(&self, from: Offset, read_offset: Offset, count: usize) -> Vec<v1::SavedRecord> {
+        let mut offsets: Vec<Offset> = self.records.range(from..).map(|(offset, _)| *offset).take(count).collect();
+        for parked in [&self.committed.delayed, &self.committed.blocked] {
+            offsets.extend(parked.iter_from(from).map(|(offset, _)| offset).take(count));
+        }
+        offsets.retain(|offset| *offset < read_offset);
+        offsets.sort_unstable();
+        offsets.dedup();
+        offsets.extend(self.committed.endings.iter_from(from.max(read_offset)).map(|(offset, _)| offset).take(count));
+        let saved = |offset: Offset| {
+            let state = self.records.get(&offset).map(|record| record.state);
+            let blocked = self.committed.blocked.get(offset).map(RecordOrder::from_bits);
+            let is_reset = state.map(|state| state.order).or(blocked).is_some_and(RecordOrder::is_reset);
+            let state = state.unwrap_or_default();
+            let due_ms = match state.phase {
+                // Without a lock ID, the record waits for the time in its header.
+                RecordPhase::Waiting { due_ms } if state.lock_id != 0 => Some(due_ms),
+                _ => None,
+            };
+            let (is_settled, attempts) = (offset >= read_offset, state.attempts);
+            v1::SavedRecord { offset: offset.get(), is_settled, attempts, due_ms, is_reset }
+        };
+        offsets.into_iter().take(count).map(saved).collect()
+    }
+
+    /// Gives a record its exported state, unless it already has one. Call this by ascending offset, which is the order
+    /// of a key's records.
+    pub(crate) fn import(
+        &mut self,
+        saved: &v1::SavedRecord,
+        terms: Option<&Terms>,
+        may_grow: bool,
+        now: Now,
+    ) -> Changed {
+        let offset = Offset::new(saved.offset);
+        if self.seek.is_some() {
+            return Changed::Full;
+        }
+        if saved.is_settled {
+            return self.change(offset, RecordAction::Settle, terms, may_grow);
+        }
+        let has_state = self.records.contains_key(&offset) || self.is_parked(offset);
+        if has_state || offset >= self.committed.known_from || self.committed.ending(offset).is_some() {
+            return Changed::No;
+        }
+        let Some(terms) = terms.filter(|_| offset >= self.log_start) else { return Changed::Missing };
+        if !may_grow || !self.has_operator_room() {
+            return Changed::Full;
+        }
+        let order = if saved.is_reset { terms.order.reset() } else { terms.order };
+        let mut state = UnsettledRecord { order, attempts: saved.attempts, ..UnsettledRecord::default() };
+        if saved.attempts > 0 || saved.due_ms.is_some() {
+            // As after a reset, no member holds this lock ID. It keeps the record from being parked without its state.
+            self.last_lock += 1;
+            state.lock_id = self.last_lock;
+        }
+        let is_blocked = self.keys.is_busy(order);
+        self.track(offset, state);
+        if is_blocked {
+            self.decide(offset, Decision::Block);
+        } else if let Some(obstacle) = self.obstacle(offset, &state, terms, now)
+            && !matches!(obstacle, Obstacle::Unconfirmed)
+        {
+            self.hold_back(offset, obstacle, now);
+        } else {
+            self.move_to(offset, saved.due_ms.map_or(RecordPhase::Available, |due_ms| RecordPhase::Waiting { due_ms }));
+        }
+        Changed::Yes
+    }
+
+    /// Returns upper bounds on the size of the queue's state, as (encoded bytes, bytes in memory). The encoded size
+    /// includes the records that are not committed yet.
+    pub(crate) fn bytes(&self) -> (usize, usize) {
+        let (maps, records, ids) = (self.committed.bytes(), self.records.len(), self.message_ids.len());
+        let encoded = maps + records * RECORD_BYTES.0 + ids * MESSAGE_ID_BYTES.0;
+        let for_limits =
+            self.unread_counts.id_count() * MESSAGE_ID_BYTES.1 + self.sizes.parked().len() * PARKED_SIZE_BYTES;
+        (encoded, for_limits + maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.cache.bytes())
+    }
+
+    /// Returns a record's status, and the index of the log entry that stores its last failure. `terms` is `None` if the
+    /// log no longer has the record.
+    pub(crate) fn status(
+        &self,
+        offset: Offset,
+        terms: Option<&Terms>,
+        now: Now,
+    ) -> (v1::RecordStatus, Option<RaftIndex>) {
+        let mut status = v1::RecordStatus::default();
+        let mut last_failure = None;
+        let future_ms = terms.and_then(|terms| terms.deliver_ms).filter(|due_ms| *due_ms > now.ms);
+        let state = if let Some(record) = self.records.get(&offset) {
+            (status.attempts, last_failure) = (record.state.attempts, record.state.last_failure);
+            status.member_id = record.member_id().map(ToString::to_string);
+            status.blocks = self.keys.blocked(record.state.order);
+            match record.state.phase {
+                RecordPhase::Locked { since_ms, .. } => status.held_ms = Some(now.ms_since(since_ms)),
+                RecordPhase::Waiting { due_ms } => status.due_ms = Some(due_ms),
+                RecordPhase::Available if !record.state.order.is_reset() => status.due_ms = future_ms,
+                RecordPhase::Available
+                | RecordPhase::Dead { .. }
+                | RecordPhase::Blocking
+                | RecordPhase::InTransaction { .. } => {}
+            }
+            state_of(record)
+        } else if let Some(delay) = self.committed.delayed.get(offset) {
+            status.due_ms = Some(Delay::from_bits(delay).due_ms).filter(|due_ms| *due_ms > now.ms);
+            RecordState::Available
+        } else if self.committed.blocked.get(offset).is_some() {
+            RecordState::Blocked
+        } else {
+            match (self.committed.ending(offset), terms) {
+                (Some(Ending::Accepted), _) => RecordState::Done,
+                (Some(Ending::Cancelled), _) => RecordState::Cancelled,
+                (Some(Ending::Dead { last_failure: index }), _) => {
+                    last_failure = Some(index);
+                    RecordState::Dead
+                }
+                (Some(ending), _) => {
+                    status.cause = Some(ending.as_str().to_owned());
+                    RecordState::Dropped
+                }
+                _ if self.result_entry(offset).is_some() => RecordState::Done,
+                (None, Some(terms)) if terms.is_excluded => {
+                    status.cause = terms.is_unreadable.then(|| "unreadable".to_owned());
+                    RecordState::Skipped
+                }
+                (None, Some(_)) if offset >= self.position => {
+                    status.due_ms = future_ms;
+                    RecordState::Available
+                }
+                (None, Some(_)) if offset >= self.committed.known_from => RecordState::Done,
+                (None, _) => RecordState::Forgotten,
+            }
+        };
+        let is_delayed = state == RecordState::Available && status.due_ms.is_some();
+        status.set_state(if is_delayed { RecordState::Delayed } else { state });
+        (status, last_failure)
+    }
+
+    /// Returns the index of the log entry that stores a record's result.
+    pub(crate) fn result_entry(&self, offset: Offset) -> Option<RaftIndex> {
+        self.committed.results.get(offset).map(RaftIndex::new)
+    }
+
+    /// Checks whether a record is a dead letter that holds back later records with the same key.
+    pub(crate) fn is_blocking(&self, offset: Offset) -> bool {
+        self.records.get(&offset).is_some_and(|record| record.state.phase == RecordPhase::Blocking)
+    }
+
+    /// Returns the first `count` offsets in `range` whose records may be in one of `states`. A listing then reads only
+    /// these from the log. If `member` is set, a record must also be held by a member with that member ID or client ID.
+    pub(crate) fn candidates(
+        &self,
+        range: Range<Offset>,
+        states: &[RecordState],
+        member: Option<&str>,
+        count: usize,
+    ) -> Vec<Offset> {
+        let wants = |any: &[RecordState]| {
+            any.iter().any(|state| if states.is_empty() { *state < RecordState::Done } else { states.contains(state) })
+        };
+        let tracked = self.records.range(range.start..).filter(|(_, record)| match (member, &record.lease) {
+            (Some(name), Some(lease)) => *lease.holder.member_id == *name || lease.holder.client_id == name,
+            (Some(_), None) => false,
+            (None, _) => states.is_empty() || record.is_pending || wants(&[state_of(record)]),
+        });
+        let mut found: BTreeSet<Offset> = tracked.map(|(offset, _)| *offset).take(count).collect();
+        if member.is_none() {
+            let listed =
+                |map: &OffsetMap| map.iter_from(range.start).map(|(offset, _)| offset).take(count).collect::<Vec<_>>();
+            let all_from = |from: Offset| (from.max(range.start).get()..range.end.get()).map(Offset::new).take(count);
+            if wants(&[RecordState::Available, RecordState::Delayed]) {
+                found.extend(listed(&self.committed.delayed).into_iter().chain(all_from(self.position)));
+            }
+            if wants(&[RecordState::Blocked]) {
+                found.extend(listed(&self.committed.blocked));
+            }
+            if wants(&[RecordState::Dead, RecordState::Cancelled, RecordState::Dropped]) {
+                found.extend(listed(&self.committed.endings));
+            }
+            if wants(&[RecordState::Done, RecordState::Skipped, RecordState::Forgotten]) {
+                found.extend(all_from(self.log_start));
+            }
+        }
+        found.into_iter().take_while(|offset| *offset < range.end).take(count).collect()
+    }
+
+    /// Lists the holder and delivery time of each acquired record.
+    pub(crate) fn leases(&self) -> impl Iterator<Item = (&Arc<str>, i64)> {
+        self.records.values().filter_map(|record| match record.state.phase {
+            RecordPhase::Locked { since_ms, .. } => Some((record.member_id()?, since_ms)),
+            _ => None,
+        })
+    }
+
+    /// Returns the offset of the oldest unsettled record, ignoring delayed ones. If there is none, returns the read
+    /// position.
+    pub(crate) fn oldest(&self) -> Offset {
+        let tracked = self.records.iter().find(|(_, record)| state_of(record) != RecordState::Delayed);
+        tracked.map_or(self.position, |(offset, _)| self.position.min(*offset))
+    }
+
+    /// Counts the records below `end` by state. Iterates over all tracked records.
+    pub(crate) fn describe(&self, end: Offset) -> v1::QueuePartition {
+        let (summary, totals, unread) = (&self.committed, self.committed.totals, self.unread(end));
+        let firsts = [self.records.keys().next().copied(), summary.delayed.first(), summary.blocked.first()];
+        let mut counts = v1::QueuePartition {
+            undelivered: unread,
+            unread,
+            delayed: summary.delayed.len() as u64,
+            blocked: summary.blocked.len() as u64,
+            accepted: totals.accepted,
+            expired: totals.expired,
+            cancelled: totals.cancelled,
+            duplicates: totals.duplicates,
+            missed: totals.missed,
+            compacted: totals.compacted,
+            first_unsettled_offset: firsts.into_iter().flatten().fold(self.position, Offset::min).get(),
+            end_offset: end.get(),
+            state_bytes: (self.bytes().0 - summary.chunk_bytes()) as u64,
+            is_full: self.room() == 0 && self.available.len() == 0 && (unread > 0 || self.has_overdue),
+            next_due_ms: self.next_delayed_ms,
+            length: self.policy.length_bytes_max.map(|_| self.describe_length()),
+            ..v1::QueuePartition::default()
+        };
+        for (offset, record) in &self.records {
+            counts.delayed -= u64::from(summary.delayed.get(*offset).is_some());
+            counts.blocked -= u64::from(summary.blocked.get(*offset).is_some());
+            match record.state.phase {
+                RecordPhase::Available if record.state.lock_id == 0 => counts.undelivered += 1,
+                RecordPhase::Available => counts.available += 1,
+                RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. } => counts.acquired += 1,
+                RecordPhase::Waiting { due_ms } if record.state.attempts == 0 => {
+                    counts.delayed += 1;
+                    counts.next_due_ms = Some(counts.next_due_ms.map_or(due_ms, |next_ms| next_ms.min(due_ms)));
+                }
+                RecordPhase::Waiting { .. } => counts.backoff += 1,
+                RecordPhase::Dead { .. } => counts.dead += 1,
+                RecordPhase::Blocking => {}
+            }
+        }
+        v1::QueuePartition { dead_letters: totals.dead.saturating_sub(counts.dead), ..counts }
+    }
+
+    /// Counts the offsets between the read position and `end`, except those that already have delivery state.
+    fn unread(&self, end: Offset) -> u64 {
+        let listed = [&self.committed.endings, &self.committed.blocked]
+            .into_iter()
+            .flat_map(|map| map.iter_from(self.position).take_while(|(offset, _)| *offset < end));
+        let listed = listed.filter(|(offset, _)| !self.records.contains_key(offset)).count();
+        let tracked = self.records.range(self.position..end.max(self.position)).count();
+        end.get().saturating_sub(self.position.get()).saturating_sub((listed + tracked) as u64)
     }
 }
 

@@ -5,18 +5,17 @@
 
 use tidelog_proto::ids::Offset;
 
-use super::Dispatcher;
 use crate::queues::record::QueuedRecord;
 
 /// What a dispatcher has read of a copy, and after it.
 #[derive(Debug, Default)]
 pub(super) struct MirroredRecords {
     /// The offset after the last copied record; zero if there is none.
-    end: Offset,
+    pub(super) end: Offset,
     /// The offset after the last record that was noted. Counting and tracking read the same records.
     noted_end: Offset,
-    later_records: usize,
-    later_bytes: u64,
+    pub(super) later_records: usize,
+    pub(super) later_bytes: u64,
 }
 
 impl MirroredRecords {
@@ -33,15 +32,5 @@ impl MirroredRecords {
                 self.later_bytes += u64::from(terms.value_bytes);
             }
         }
-    }
-}
-
-impl Dispatcher {
-    /// Checks whether the queue has read copied jobs, and the records after them are within its limits.
-    pub(super) fn protects_mirrored(&self) -> bool {
-        let MirroredRecords { end, later_records, later_bytes, .. } = self.mirrored;
-        end > Offset::ZERO
-            && self.policy.length_max.is_none_or(|max| later_records <= max)
-            && self.policy.length_bytes_max.is_none_or(|max| later_bytes <= max)
     }
 }

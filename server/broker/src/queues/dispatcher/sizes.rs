@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::{RecordPhase, UnsettledRecord};
 
-use super::Tracked;
+use super::tracked::Tracked;
 
 /// Maximum number of records in one read for their sizes.
 const READ_RECORDS: usize = 1024;
