@@ -33,11 +33,13 @@ use crate::removal::Removal;
 
 mod available;
 mod cache;
+mod holder;
 mod isolated;
 mod keys;
 mod lost_time;
 mod message_ids;
 mod mirrored;
+mod now;
 mod sizes;
 #[cfg(test)]
 mod tests;
@@ -46,14 +48,17 @@ mod unread;
 
 use available::AvailableRecords;
 use cache::RecordCache;
+pub(crate) use holder::Holder;
+use holder::Lease;
 use isolated::IsolatedRecords;
 use keys::Keys;
 pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 use mirrored::MirroredRecords;
+pub(crate) use now::Now;
 use sizes::Sizes;
-use tracked::{Decision, Lease, Tracked, Update};
-pub(crate) use tracked::{Holder, Notice, Now, Ticket};
+use tracked::{Decision, Tracked, Update};
+pub(crate) use tracked::{Notice, Ticket};
 use unread::UnreadCounts;
 
 /// How long the leader keeps a record lock only in memory before committing it. If the member settles the record

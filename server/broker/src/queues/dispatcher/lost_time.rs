@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::tracked::Now;
+use super::now::Now;
 
 /// The periods that are remembered. Beyond this number, the two nearest ones become one of their total length.
 const PERIODS_MAX: usize = 16;

@@ -1,112 +1,18 @@
 //! The dispatcher's in-memory state of a record, and the types of its uncommitted decisions.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_proto::ids::Offset;
-use tidelog_raft::ConfirmedTime;
 use tidelog_raft::queues::{Ending, Failure, UnsettledRecord};
 use tokio::time::Instant;
 
-use crate::queues::record::millis;
-
-/// The current time. Locks use the monotonic clock; schedules use the wall clock.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Now {
-    pub(crate) instant: Instant,
-    /// The cluster's time, in milliseconds since the Unix epoch.
-    pub(crate) ms: i64,
-    /// The only time by which anything expires. `None` while no majority confirms it.
-    pub(crate) confirmed: Option<ConfirmedTime>,
-}
-
-impl Now {
-    /// Converts a wall clock time to a monotonic `Instant`. Returns the current instant for a time in the past.
-    pub(crate) fn at(self, ms: i64) -> Instant {
-        self.instant + Duration::from_millis(u64::try_from(ms.saturating_sub(self.ms)).unwrap_or(0))
-    }
-
-    /// Returns the end of a backoff.
-    pub(super) fn due_after(self, delay: Duration) -> i64 {
-        self.ms.saturating_add(millis(delay))
-    }
-
-    /// Like [`Now::at`], but at most a minute ahead, because the wall clock may jump forward.
-    pub(super) fn wake_at(self, ms: i64) -> Instant {
-        self.at(ms.min(self.ms + 60_000))
-    }
-
-    /// Converts a past instant to a wall clock time.
-    pub(crate) fn ms_at(self, instant: Instant) -> i64 {
-        self.ms.saturating_sub(millis(self.instant.saturating_duration_since(instant)))
-    }
-
-    /// Returns the milliseconds elapsed since the wall clock time `ms`, or 0 if `ms` is in the future.
-    pub(crate) fn ms_since(self, ms: i64) -> u64 {
-        u64::try_from(self.ms.saturating_sub(ms)).unwrap_or(0)
-    }
-}
+use super::holder::Lease;
 
 /// The sequence number of a dispatcher's update. Updates commit in order: if a ticket is committed, so are all earlier
 /// ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(super) u64);
-
-/// Identifies a queue member that holds record locks, and tracks the total size of the locked records.
-#[derive(Debug)]
-pub(crate) struct Holder {
-    pub(crate) member_id: Arc<str>,
-    pub(crate) client_id: String,
-    /// Whether the member reports when it starts a record. Otherwise a record counts as started once it is delivered.
-    pub(super) reports_starts: bool,
-    /// Whether the locks of the member outlast its streams.
-    pub(crate) is_detached: bool,
-    /// The total size of the records that the member holds. Atomic because each partition's dispatcher updates it.
-    bytes: AtomicUsize,
-}
-
-impl Holder {
-    pub(crate) fn new(member_id: &str, client_id: &str, reports_starts: bool, is_detached: bool) -> Arc<Self> {
-        let (member_id, client_id) = (member_id.into(), client_id.to_owned());
-        Arc::new(Self { member_id, client_id, reports_starts, is_detached, bytes: AtomicUsize::new(0) })
-    }
-
-    /// Returns the size of the records that the member holds.
-    pub(crate) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
-    }
-}
-
-/// Links a locked record to the member that holds it. The record's size counts towards [`Holder::bytes`] until the
-/// lease is dropped, or the member has forwarded the record.
-#[derive(Debug)]
-pub(super) struct Lease {
-    pub(super) holder: Arc<Holder>,
-    bytes: usize,
-    /// No renewal extends the lock beyond this time.
-    pub(super) renewable_until: Instant,
-    /// Whether the member has started to process the record, as far as the leader knows.
-    pub(super) is_started: bool,
-}
-
-impl Lease {
-    pub(super) fn new(holder: &Arc<Holder>, bytes: usize, renewable_until: Instant) -> Self {
-        holder.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Self { holder: Arc::clone(holder), bytes, renewable_until, is_started: !holder.reports_starts }
-    }
-
-    pub(super) fn free_bytes(&mut self) {
-        self.holder.bytes.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
-    }
-}
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        self.free_bytes();
-    }
-}
 
 /// Informs a member that a lock is revoked, or that its record is cancelled.
 #[derive(Clone, Debug, PartialEq, Eq)]
