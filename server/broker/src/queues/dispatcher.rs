@@ -11,7 +11,7 @@
 //! millions. These are *parked*: only the compact maps of the replicated state list them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +36,7 @@ mod cache;
 mod holder;
 mod isolated;
 mod keys;
+mod locks;
 mod lost_time;
 mod message_ids;
 mod mirrored;
@@ -52,26 +53,16 @@ pub(crate) use holder::Holder;
 use holder::Lease;
 use isolated::IsolatedRecords;
 use keys::Keys;
+pub(crate) use locks::Notice;
+use locks::{ADOPTION_PAUSE, Locks, UncommittedLock};
 pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 use mirrored::MirroredRecords;
 pub(crate) use now::Now;
 use sizes::Sizes;
+pub(crate) use tracked::Ticket;
 use tracked::{Decision, Tracked, Update};
-pub(crate) use tracked::{Notice, Ticket};
 use unread::UnreadCounts;
-
-/// How long the leader keeps a record lock only in memory before committing it. If the member settles the record
-/// sooner, the lock is never written to the log.
-const LOCK_COMMIT_DELAY: Duration = Duration::from_millis(50);
-
-/// How long a new leader pauses deliveries, so that members can first report the records that they still hold from the
-/// previous leader.
-const ADOPTION_PAUSE: Duration = Duration::from_millis(250);
-
-/// Lock IDs are reserved in blocks of this size. Each leader epoch starts a new block, so two leaders never issue the
-/// same ID.
-const LOCK_BLOCK: u64 = 1 << 32;
 
 /// What a new dispatcher must know besides the replicated state.
 #[derive(Clone, Copy, Debug)]
@@ -124,23 +115,13 @@ pub(crate) struct Dispatcher {
     /// Whether some delayed records are due but not available yet. The dispatcher loads only a limited number into
     /// memory.
     has_overdue: bool,
-    paused_until: Option<Instant>,
     expiry: Expiry,
     /// The records that an operator has settled, until that is committed.
     discarded: BTreeSet<Offset>,
-    notices: Vec<Notice>,
     /// The records that wait for the outcome of a producer's transaction. Reflects uncommitted decisions.
     in_transactions: BTreeMap<ProducerId, Vec<Offset>>,
 
-    /// The lock IDs that earlier dispatchers may have issued, except those invalidated by a seek.
-    earlier_locks: RangeInclusive<u64>,
-    last_lock: u64,
-    /// The newest locks whose records were delivered again. A settled record keeps no lock ID, so only this tells a
-    /// late outcome from a repeated one.
-    superseded: BTreeSet<u64>,
-    /// The locks that are not committed yet, as (delivery time, offset, lock ID), oldest first. Entries are removed
-    /// lazily, so some of these locks have already ended.
-    uncommitted: VecDeque<(Instant, Offset, u64)>,
+    locks: Locks,
 
     /// The updates of the replicated state that are not committed yet, oldest first.
     updates: VecDeque<Update>,
@@ -200,9 +181,6 @@ enum Obstacle {
 /// How many times a record can be released before further releases count as failed attempts. The limit keeps a record
 /// from being redelivered forever.
 const RELEASES_FREE: u32 = 100;
-
-/// How many locks of records that were delivered again are remembered.
-const SUPERSEDED_MAX: usize = 1000;
 
 /// How long a commit may take before deliveries stop. A leader that cannot commit may have been replaced.
 const COMMIT_OVERDUE: Duration = Duration::from_millis(500);
@@ -379,12 +357,7 @@ fn state_of(record: &Tracked) -> RecordState {
 impl Dispatcher {
     /// Creates a dispatcher that resumes from the queue's committed state.
     pub(crate) fn new(takeover: Takeover, state: &QueueState, policy: Arc<QueuePolicy>, now: Now) -> Self {
-        let first_block = u64::from(takeover.epoch.get()).saturating_add(state.lock_blocks);
-        let last_lock = takeover.last_lock.max(first_block.saturating_mul(LOCK_BLOCK));
-        let earlier_locks = state.fenced_locks.max(LOCK_BLOCK) + 1..=last_lock;
         let summary = &state.summary;
-        let may_be_held =
-            takeover.delivered_end > summary.frontier || !state.unsettled.is_empty() || !summary.blocked.is_empty();
         let mut dispatcher = Self {
             takeover,
             policy,
@@ -408,15 +381,10 @@ impl Dispatcher {
             next_delayed_ms: next_delayed_ms(summary),
             woken: Ticket::default(),
             has_overdue: false,
-            paused_until: (may_be_held && !earlier_locks.is_empty()).then(|| now.instant + ADOPTION_PAUSE),
             expiry: Expiry::default(),
             discarded: BTreeSet::new(),
-            notices: Vec::new(),
             in_transactions: BTreeMap::new(),
-            earlier_locks,
-            last_lock,
-            superseded: BTreeSet::new(),
-            uncommitted: VecDeque::new(),
+            locks: Locks::new(&takeover, state, now),
             updates: VecDeque::new(),
             done: Ticket::default(),
             in_flight: None,
@@ -469,7 +437,7 @@ impl Dispatcher {
 
     /// Returns the last lock ID that was issued, so that the next dispatcher on this broker does not reuse it.
     pub(crate) fn last_lock(&self) -> u64 {
-        self.last_lock
+        self.locks.last_id()
     }
 
     /// Returns the next offset to read from the log.
@@ -479,16 +447,16 @@ impl Dispatcher {
 
     /// Takes the pending notices for members. Each says that a lock was revoked or that a record was cancelled.
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
-        std::mem::take(&mut self.notices)
+        self.locks.take_notices()
     }
 
     /// Returns when the dispatcher must next run, if no event occurs before then.
     pub(crate) fn next_due(&self, now: Now) -> Option<Instant> {
         let timer = self.timers.first().map(|(due, _)| *due);
-        let volatile = self.uncommitted.front().map(|(since, ..)| *since + LOCK_COMMIT_DELAY);
+        let lock = self.locks.oldest_uncommitted().map(|lock| lock.commit_due());
         let delayed = self.next_delayed_ms.filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
         let commit = self.commit_due().filter(|due| *due > now.instant);
-        [timer, volatile, self.paused_until, delayed, commit, self.next_expiry(now)].into_iter().flatten().min()
+        [timer, lock, self.locks.paused_until(), delayed, commit, self.next_expiry(now)].into_iter().flatten().min()
     }
 
     /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
@@ -915,19 +883,12 @@ impl Dispatcher {
         let (content, record) = (self.cache.take(offset)?, self.records.get_mut(&offset)?);
         self.available.remove(offset, record);
         self.available.count_delivery(self.policy.has_strict_priority);
-        self.last_lock += 1;
-        let earlier_lock = std::mem::replace(&mut record.state.lock_id, self.last_lock);
-        if earlier_lock != 0 && self.superseded.insert(earlier_lock) && self.superseded.len() > SUPERSEDED_MAX {
-            self.superseded.pop_first();
-        }
+        record.state.lock_id = self.locks.issue(offset, record.state.lock_id, now.instant);
         record.state.phase =
             RecordPhase::Locked { since_ms: now.ms, is_cancelled: false, is_detached: holder.is_detached };
         record.set_waiting(false, &mut self.length);
         self.sizes.set(offset, record, false);
         record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
-        // The lock's expiry timer is registered only when the lock is committed. Most records are settled sooner and
-        // never need one.
-        self.uncommitted.push_back((now.instant, offset, self.last_lock));
         Some((content, record.state))
     }
 
@@ -982,7 +943,6 @@ impl Dispatcher {
         self.adopt(offset, lock_id, holder, now);
         let is_accept = matches!(outcome, Outcome::Accept { .. });
         let Some(record) = self.records.get(&offset) else {
-            let was_issued = (*self.earlier_locks.start()..=self.last_lock).contains(&lock_id);
             // The confirmation of a reject promises a dead letter, which an accepted record does not have.
             let is_reject = matches!(outcome, Outcome::Reject { .. });
             let is_settled = match self.committed.ending(offset) {
@@ -991,7 +951,7 @@ impl Dispatcher {
                 None if is_reject && offset >= self.committed.known_from => false,
                 None => offset < self.position && !self.is_parked(offset),
             };
-            let is_repeated = was_issued && is_settled && !self.superseded.contains(&lock_id);
+            let is_repeated = is_settled && self.locks.may_be_latest(lock_id);
             return if is_repeated { Settled::Already } else { Settled::Refused };
         };
         if record.is_pending {
@@ -1051,15 +1011,15 @@ impl Dispatcher {
     /// Prepares a leadership transfer: pauses deliveries until `until` and commits all locks, so that the next leader
     /// does not redeliver records that members hold.
     pub(crate) fn hand_over(&mut self, until: Instant) {
-        self.paused_until = Some(until);
+        self.locks.pause(until);
         self.commit_locks(|_| true);
     }
 
     /// Does the work that is due at `now`: commits locks older than `LOCK_COMMIT_DELAY`, ends expired locks, and makes
     /// waiting records available once they are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
-        self.paused_until.take_if(|until| *until <= now.instant);
-        self.commit_locks(|since| since + LOCK_COMMIT_DELAY <= now.instant);
+        self.locks.resume_if_due(now.instant);
+        self.commit_locks(|lock| lock.commit_due() <= now.instant);
         while let Some((_, offset)) = self.timers.first().copied().filter(|(due, _)| *due <= now.instant) {
             self.timers.pop_first();
             let Some(record) = self.records.get_mut(&offset) else { continue };
@@ -1083,14 +1043,9 @@ impl Dispatcher {
 
     /// Queues a notice for the member that holds a record, if there is one.
     fn notify(&mut self, offset: Offset, is_cancellation: bool) {
-        let Some(record) = self.records.get(&offset) else { return };
-        let lock_id = record.state.lock_id;
-        self.notices.extend(record.member_id().cloned().map(|member_id| Notice {
-            member_id,
-            offset,
-            lock_id,
-            is_cancellation,
-        }));
+        if let Some(record) = self.records.get(&offset) {
+            self.locks.notify(offset, record, is_cancellation);
+        }
     }
 
     /// Schedules a record's lock to be committed.
@@ -1098,24 +1053,24 @@ impl Dispatcher {
         self.updates.push_back(Update::Record { offset, is_read: offset < self.position, decision: None });
     }
 
-    fn commit_locks(&mut self, is_due: impl Fn(Instant) -> bool) {
-        while let Some((since, offset, lock_id)) = self.uncommitted.front().copied() {
+    fn commit_locks(&mut self, is_due: impl Fn(&UncommittedLock) -> bool) {
+        while let Some(lock @ UncommittedLock { since, offset, lock_id }) = self.locks.oldest_uncommitted() {
             let held = self.records.get_mut(&offset);
             if let Some(record) = held.filter(|record| record.state.lock_id == lock_id && record.lease.is_some()) {
-                if !is_due(since) {
+                if !is_due(&lock) {
                     return;
                 }
                 self.timers.insert((*record.timer.get_or_insert(since + self.policy.lock), offset));
                 self.commit_lock(offset);
             }
-            self.uncommitted.pop_front();
+            self.locks.remove_oldest_uncommitted();
         }
     }
 
     /// Checks whether deliveries pause for a moment, for a change of leader or for a commit.
     pub(crate) fn is_interrupted(&self, now: Now) -> bool {
         let is_overdue = self.commit_due().is_some_and(|due| due <= now.instant);
-        self.paused_until.is_some() || self.seek.is_some() || is_overdue
+        self.locks.paused_until().is_some() || self.seek.is_some() || is_overdue
     }
 
     /// Returns when the commit in flight interrupts deliveries.
@@ -1130,7 +1085,7 @@ impl Dispatcher {
     /// Restores a lock that a member claims to hold, provided that an earlier leader may have issued `lock_id` without
     /// committing it.
     fn adopt(&mut self, offset: Offset, lock_id: u64, holder: &Holder, now: Now) {
-        if !self.earlier_locks.contains(&lock_id) || offset >= self.takeover.delivered_end {
+        if !self.locks.may_be_inherited(offset, lock_id) {
             return;
         }
         let is_cancelled = match self.records.get(&offset) {
@@ -1367,9 +1322,7 @@ impl Dispatcher {
             version,
             frontier,
             seek: (version == 0).then_some(Seek { offset: frontier, last_lock: 0 }),
-            // Reserves the next block of lock IDs when half of the current one is used.
-            lock_blocks: ((self.last_lock + LOCK_BLOCK / 2) / LOCK_BLOCK)
-                .saturating_sub(self.takeover.epoch.get().into()),
+            lock_blocks: self.locks.reserved_blocks(),
             dead_letter_writer: self.new_writer,
             ..QueueChange::default()
         };
@@ -1377,7 +1330,7 @@ impl Dispatcher {
             self.in_flight = Some((0, now.instant));
             return Some(QueueChange {
                 frontier: offset,
-                seek: Some(Seek { offset, last_lock: self.last_lock }),
+                seek: Some(Seek { offset, last_lock: self.locks.last_id() }),
                 ..change
             });
         }
@@ -1642,7 +1595,7 @@ impl Dispatcher {
         let is_wanted = is_wanted && !self.policy.is_paused;
         // A member without room may only be waiting for the commit of its settlements.
         let is_attended = is_wanted || self.expiry.has_members && !self.policy.is_paused;
-        let is_interrupted = self.paused_until.is_some() || is_attended && self.is_interrupted(now);
+        let is_interrupted = self.locks.paused_until().is_some() || is_attended && self.is_interrupted(now);
         let waits = &mut self.expiry;
         waits.wanted_since = is_wanted.then(|| waits.wanted_since.unwrap_or(now.instant));
         waits.members_awaited_until.take_if(|until| is_wanted || *until <= now.instant);
@@ -2053,9 +2006,8 @@ impl Dispatcher {
     /// Makes a record available again after an operator's reset, and clears its failed attempts.
     fn restart(&mut self, offset: Offset) {
         // Assign a fresh lock ID that no member holds, so that late outcomes of earlier deliveries are rejected.
-        self.last_lock += 1;
+        let state = UnsettledRecord { lock_id: self.locks.next_id(), ..UnsettledRecord::default() };
         self.clear_losses(offset);
-        let state = UnsettledRecord { lock_id: self.last_lock, ..UnsettledRecord::default() };
         self.decide(offset, Decision::Keep(state, None));
     }
 
@@ -2255,8 +2207,7 @@ impl Dispatcher {
         let mut state = UnsettledRecord { order, attempts: saved.attempts, ..UnsettledRecord::default() };
         if saved.attempts > 0 || saved.due_ms.is_some() {
             // As after a reset, no member holds this lock ID. It keeps the record from being parked without its state.
-            self.last_lock += 1;
-            state.lock_id = self.last_lock;
+            state.lock_id = self.locks.next_id();
         }
         let is_blocked = self.keys.is_busy(order);
         self.track(offset, state);

@@ -14,15 +14,6 @@ use super::holder::Lease;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(super) u64);
 
-/// Informs a member that a lock is revoked, or that its record is cancelled.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Notice {
-    pub(crate) member_id: Arc<str>,
-    pub(crate) offset: Offset,
-    pub(crate) lock_id: u64,
-    pub(crate) is_cancellation: bool,
-}
-
 /// The dispatcher's in-memory entry for an unsettled record. Most delayed and blocked records have none, to save
 /// memory.
 #[derive(Debug)]

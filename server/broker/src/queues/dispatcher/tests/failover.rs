@@ -5,7 +5,8 @@ use std::time::Duration;
 use tidelog_proto::api::v1::RecordState;
 
 use super::leader::{ACCEPT, Leader};
-use crate::queues::dispatcher::{LOCK_BLOCK, Outcome, Settled};
+use crate::queues::dispatcher::locks::LOCK_BLOCK;
+use crate::queues::dispatcher::{Outcome, Settled};
 
 #[test]
 fn after_a_refused_proposal_members_repeat_their_outcomes() {
@@ -110,7 +111,8 @@ fn a_leader_that_cannot_commit_stops_delivering() {
 #[test]
 fn lock_ids_increase_after_a_leader_that_has_used_several_blocks() {
     let mut leader = Leader::new("", &[""]);
-    leader.dispatcher.last_lock += 3 * LOCK_BLOCK;
+    leader.take_over(leader.dispatcher.takeover.epoch, leader.dispatcher.last_lock() + 3 * LOCK_BLOCK);
+    leader.pass(1000);
     let first = leader.process(Outcome::Release);
     leader.fail_over();
     leader.pass(250);

@@ -13,7 +13,7 @@ use tidelog_raft::queues::{FailureCause, PartitionQueues, QueueChange, QueueNumb
 use tidelog_raft::{ConfirmedTime, RunningTime};
 use tokio::time::Instant;
 
-use crate::queues::dispatcher::{Changed, CleanUp, Dispatcher, Holder, Now, Outcome, Settled, Takeover};
+use crate::queues::dispatcher::{Changed, CleanUp, Dispatcher, Holder, Notice, Now, Outcome, Settled, Takeover};
 use crate::queues::record::{QueuedRecord, Terms};
 
 /// The wall clock at the start of a test.
@@ -50,6 +50,8 @@ pub(super) struct Leader {
     pub(super) in_flight: Option<QueueChange>,
     pub(super) index: RaftIndex,
     pub(super) replicated: PartitionQueues,
+    /// The notices of dispatchers that a seek has replaced.
+    notices: Vec<Notice>,
 }
 
 pub(super) const fn at(offset: u64) -> Offset {
@@ -98,6 +100,7 @@ impl Leader {
             in_flight: None,
             index: RaftIndex::new(0),
             replicated: PartitionQueues::default(),
+            notices: Vec::new(),
         }
     }
 
@@ -187,7 +190,7 @@ impl Leader {
             self.dispatcher.revoke_all();
             let notices = self.dispatcher.take_notices();
             self.resume();
-            self.dispatcher.notices = notices;
+            self.notices.extend(notices);
         } else {
             let summary = self.stored().summary.clone();
             self.dispatcher.committed(self.index, summary, self.now, |offset| decided.push(offset.get()));
@@ -226,10 +229,11 @@ impl Leader {
         self.take_over(self.dispatcher.takeover.epoch, self.dispatcher.last_lock());
     }
 
-    fn take_over(&mut self, epoch: LeaderEpoch, last_lock: u64) {
+    pub(super) fn take_over(&mut self, epoch: LeaderEpoch, last_lock: u64) {
         let takeover = Takeover { epoch, last_lock, delivered_end: at(self.log_end), ..self.dispatcher.takeover };
         self.dispatcher = Dispatcher::new(takeover, &self.stored(), Arc::clone(&self.dispatcher.policy), self.now);
         self.in_flight = None;
+        self.notices.clear();
     }
 
     pub(super) fn acquire(&mut self, member: usize) -> Option<Delivery> {
@@ -305,7 +309,8 @@ impl Leader {
 
     /// Takes the pending notices for members, each as (offset, whether it is a cancellation rather than a revocation).
     pub(super) fn notices(&mut self) -> Vec<(u64, bool)> {
-        self.dispatcher.take_notices().iter().map(|notice| (notice.offset.get(), notice.is_cancellation)).collect()
+        let notices = self.notices.drain(..).chain(self.dispatcher.take_notices());
+        notices.map(|notice| (notice.offset.get(), notice.is_cancellation)).collect()
     }
 
     pub(super) fn status(&self, offset: u64) -> v1::RecordStatus {
