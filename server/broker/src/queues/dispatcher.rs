@@ -45,6 +45,7 @@ mod sizes;
 #[cfg(test)]
 mod tests;
 mod tracked;
+mod transactions;
 mod unread;
 
 use available::AvailableRecords;
@@ -62,6 +63,7 @@ pub(crate) use now::Now;
 use sizes::Sizes;
 pub(crate) use tracked::Ticket;
 use tracked::{Decision, Tracked, Update};
+use transactions::{EndedTransaction, Transactions};
 use unread::UnreadCounts;
 
 /// What a new dispatcher must know besides the replicated state.
@@ -118,8 +120,7 @@ pub(crate) struct Dispatcher {
     expiry: Expiry,
     /// The records that an operator has settled, until that is committed.
     discarded: BTreeSet<Offset>,
-    /// The records that wait for the outcome of a producer's transaction. Reflects uncommitted decisions.
-    in_transactions: BTreeMap<ProducerId, Vec<Offset>>,
+    transactions: Transactions,
 
     locks: Locks,
 
@@ -383,7 +384,7 @@ impl Dispatcher {
             has_overdue: false,
             expiry: Expiry::default(),
             discarded: BTreeSet::new(),
-            in_transactions: BTreeMap::new(),
+            transactions: Transactions::default(),
             locks: Locks::new(&takeover, state, now),
             updates: VecDeque::new(),
             done: Ticket::default(),
@@ -401,7 +402,7 @@ impl Dispatcher {
             dispatcher.track(*offset, *record);
             dispatcher.enter(*offset, now);
             if let RecordPhase::InTransaction { producer_id, .. } = record.phase {
-                dispatcher.in_transactions.entry(producer_id).or_default().push(*offset);
+                dispatcher.transactions.add(producer_id, *offset);
             }
         }
         for (offset, order) in summary.blocked.iter() {
@@ -1247,7 +1248,7 @@ impl Dispatcher {
             // A pending seek is about to revoke the lock.
             RecordPhase::Locked { since_ms, is_cancelled, .. } if self.seek.is_none() => {
                 self.clear_losses(offset);
-                self.in_transactions.entry(producer_id).or_default().push(offset);
+                self.transactions.add(producer_id, offset);
                 self.move_to(offset, RecordPhase::InTransaction { producer_id, is_cancelled });
                 Settled::Pending { held_ms: Some(now.ms_since(since_ms)) }
             }
@@ -1260,12 +1261,10 @@ impl Dispatcher {
     ///
     /// Skips the records whose accept is not committed yet, so call this again after each commit.
     pub(crate) fn end_transactions(&mut self, outcome_of: impl Fn(ProducerId) -> Option<TransactionOutcome>, now: Now) {
-        let ended =
-            self.in_transactions.keys().filter_map(|producer_id| Some((*producer_id, outcome_of(*producer_id)?)));
-        for (producer_id, outcome) in ended.collect::<Vec<_>>() {
-            for offset in self.in_transactions.remove(&producer_id).unwrap_or_default() {
+        for EndedTransaction { producer_id, outcome, offsets } in self.transactions.take_ended(outcome_of) {
+            for offset in offsets {
                 if self.records.get(&offset).is_some_and(|record| record.is_pending) {
-                    self.in_transactions.entry(producer_id).or_default().push(offset);
+                    self.transactions.add(producer_id, offset);
                 } else if outcome == TransactionOutcome::Commit {
                     self.end(offset, Ending::Accepted);
                 } else {
@@ -1277,12 +1276,12 @@ impl Dispatcher {
 
     /// Checks whether a record still waits for the outcome of this producer's transaction.
     pub(crate) fn awaits(&self, producer_id: ProducerId) -> bool {
-        self.in_transactions.contains_key(&producer_id)
+        self.transactions.contains(producer_id)
     }
 
     /// Checks whether any record waits for the outcome of a transaction.
     pub(crate) fn has_transactions(&self) -> bool {
-        !self.in_transactions.is_empty()
+        !self.transactions.is_empty()
     }
 
     /// Checks whether a record's accept in a transaction is committed, and the outcome is not.

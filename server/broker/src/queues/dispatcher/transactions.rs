@@ -1,0 +1,47 @@
+//! Accepts that belong to a transaction. The record waits in `RecordPhase::InTransaction` for its outcome: only the end
+//! of the transaction changes it, because any other change could separate the accept from the transaction's output.
+
+use std::collections::BTreeMap;
+
+use tidelog_proto::ids::{Offset, ProducerId};
+use tidelog_raft::transactions::Outcome as TransactionOutcome;
+
+/// The records that wait for the outcome of each producer's transaction. Reflects uncommitted decisions.
+#[derive(Debug, Default)]
+pub(super) struct Transactions(BTreeMap<ProducerId, Vec<Offset>>);
+
+impl Transactions {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn contains(&self, producer_id: ProducerId) -> bool {
+        self.0.contains_key(&producer_id)
+    }
+
+    pub(super) fn add(&mut self, producer_id: ProducerId, offset: Offset) {
+        self.0.entry(producer_id).or_default().push(offset);
+    }
+
+    /// Removes the transactions for which `outcome_of` returns an outcome, and returns them.
+    pub(super) fn take_ended(
+        &mut self,
+        outcome_of: impl Fn(ProducerId) -> Option<TransactionOutcome>,
+    ) -> Vec<EndedTransaction> {
+        let mut ended = Vec::new();
+        self.0.retain(|&producer_id, offsets| {
+            let Some(outcome) = outcome_of(producer_id) else { return true };
+            ended.push(EndedTransaction { producer_id, outcome, offsets: std::mem::take(offsets) });
+            false
+        });
+        ended
+    }
+}
+
+/// A transaction that has an outcome, with its records in the order of their accepts.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct EndedTransaction {
+    pub(super) producer_id: ProducerId,
+    pub(super) outcome: TransactionOutcome,
+    pub(super) offsets: Vec<Offset>,
+}
