@@ -33,6 +33,7 @@ use crate::removal::Removal;
 
 mod available;
 mod cache;
+mod dead_letters;
 mod holder;
 mod isolated;
 mod keys;
@@ -50,6 +51,7 @@ mod unread;
 
 use available::AvailableRecords;
 use cache::RecordCache;
+use dead_letters::DeadLetters;
 pub(crate) use holder::Holder;
 use holder::Lease;
 use isolated::IsolatedRecords;
@@ -140,9 +142,7 @@ pub(crate) struct Dispatcher {
 
     /// The records that must still be copied to the dead-letter topic, keyed by dead-letter sequence number.
     dead: BTreeMap<u64, Offset>,
-    next_dead_number: u64,
-    /// A newly chosen producer ID and target partition for dead letters. Cleared once the choice is committed.
-    new_writer: Option<DeadLetterWriter>,
+    dead_letters: DeadLetters,
     log_start: Offset,
     /// Retention is waiting to delete the records below this offset. The unsettled ones must be dead-lettered first.
     evict_below: Offset,
@@ -393,8 +393,7 @@ impl Dispatcher {
             seek: None,
             forget: Forget::default(),
             dead: BTreeMap::new(),
-            next_dead_number: summary.totals.dead,
-            new_writer: None,
+            dead_letters: DeadLetters::new(summary),
             log_start: Offset::ZERO,
             evict_below: Offset::ZERO,
         };
@@ -613,14 +612,8 @@ impl Dispatcher {
         let Some(state) = self.records.get(&offset).map(|record| record.state) else { return };
         let (attempts, previous) = (state.attempts, state.last_failure);
         let failure = Failure { offset, attempts, cause, member: None, reason, previous };
-        let phase = self.dead_phase(cause);
+        let phase = self.dead_letters.next_phase(cause);
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..state }, Some(Box::new(failure))));
-    }
-
-    /// Assigns the next dead-letter sequence number, and returns a `Dead` phase with that number.
-    fn dead_phase(&mut self, cause: FailureCause) -> RecordPhase {
-        self.next_dead_number += 1;
-        RecordPhase::Dead { number: self.next_dead_number - 1, cause }
     }
 
     /// Returns how many new records the dispatcher wants to read from the log. Returns 0 if enough records are
@@ -1158,7 +1151,7 @@ impl Dispatcher {
         let Some(state) = self.unless_cancelled(offset) else { return };
         let attempts = state.attempts.saturating_add(1);
         let phase = if cause == FailureCause::Rejected || self.policy.attempts_max.is_some_and(|max| attempts >= max) {
-            self.dead_phase(cause)
+            self.dead_letters.next_phase(cause)
         } else {
             let backoff = self.policy.backoff.saturating_mul(1 << state.attempts.min(30)).min(self.policy.backoff_max);
             let delay = delay.unwrap_or_else(|| backoff.mul_f64(0.5 + self.jitter.f64() / 2.0));
@@ -1322,7 +1315,7 @@ impl Dispatcher {
             frontier,
             seek: (version == 0).then_some(Seek { offset: frontier, last_lock: 0 }),
             lock_blocks: self.locks.reserved_blocks(),
-            dead_letter_writer: self.new_writer,
+            dead_letter_writer: self.dead_letters.new_writer(),
             ..QueueChange::default()
         };
         if let Some(offset) = self.seek.filter(|_| self.updates.is_empty()) {
@@ -1361,7 +1354,7 @@ impl Dispatcher {
     ) {
         let Some((taken, _)) = self.in_flight.take() else { return };
         self.next_delayed_ms = next_delayed_ms(&summary);
-        self.new_writer.take_if(|writer| summary.dead_letter_writer == Some(*writer));
+        self.dead_letters.note_commit(&summary);
         self.committed = summary;
         self.done.0 += taken as u64;
         let mut keys = Vec::new();
@@ -2058,16 +2051,16 @@ impl Dispatcher {
     /// Returns the committed producer ID and target partition for dead letters. Returns `None` if there are none yet,
     /// or while a replacement is being committed.
     pub(crate) fn writer(&self) -> Option<DeadLetterWriter> {
-        self.committed.dead_letter_writer.filter(|_| self.new_writer.is_none())
+        self.dead_letters.writer(&self.committed)
     }
 
     /// Checks whether [`Dispatcher::set_writer`] must be called before dead letters can be written.
     pub(crate) fn lacks_writer(&self) -> bool {
-        self.writer().or(self.new_writer).is_none()
+        self.writer().or(self.dead_letters.new_writer()).is_none()
     }
 
     pub(crate) fn set_writer(&mut self, writer: DeadLetterWriter) {
-        self.new_writer = Some(writer);
+        self.dead_letters.replace_writer(writer);
         self.advance_frontier(Offset::ZERO, 0);
     }
 
