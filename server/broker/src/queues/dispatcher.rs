@@ -42,6 +42,7 @@ mod lost_time;
 mod message_ids;
 mod mirrored;
 mod now;
+mod retries;
 mod sizes;
 #[cfg(test)]
 mod tests;
@@ -62,6 +63,7 @@ pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 use mirrored::MirroredRecords;
 pub(crate) use now::Now;
+use retries::{Backoff, FailedAttempt};
 use sizes::Sizes;
 pub(crate) use tracked::Ticket;
 use tracked::{Decision, Tracked, Update};
@@ -87,7 +89,7 @@ pub(crate) struct Dispatcher {
     policy: Arc<QueuePolicy>,
     /// The topic's `retention_ms`, if retention deletes its records.
     retention: Option<Duration>,
-    jitter: fastrand::Rng,
+    backoff: Backoff,
     /// The queue's replicated state as of the last commit. If a record also has an entry in `records`, that entry is
     /// more recent.
     committed: QueueSummary,
@@ -179,10 +181,6 @@ enum Obstacle {
     NotDue(i64),
 }
 
-/// How many times a record can be released before further releases count as failed attempts. The limit keeps a record
-/// from being redelivered forever.
-const RELEASES_FREE: u32 = 100;
-
 /// How long a commit may take before deliveries stop. A leader that cannot commit may have been replaced.
 const COMMIT_OVERDUE: Duration = Duration::from_millis(500);
 
@@ -222,13 +220,6 @@ pub(crate) enum Settled {
     /// The lock is not valid.
     Refused,
 }
-
-/// The most losses that isolate a record. Members also crash for unrelated reasons, and one such crash should
-/// not make their records wait for each other.
-const LOSSES_MAX: u32 = 3;
-
-/// How often a record fails beside others in the polls of share consumers, if its queue allows any number of attempts.
-const SHARED_ATTEMPTS_MAX: u32 = 4;
 
 /// Pending updates are batched into one log entry until its estimated size reaches this limit.
 const CHANGE_BYTES_MAX: usize = 256 * 1024;
@@ -363,7 +354,7 @@ impl Dispatcher {
             takeover,
             policy,
             retention: None,
-            jitter: fastrand::Rng::with_seed(takeover.jitter_seed),
+            backoff: Backoff::new(takeover.jitter_seed),
             committed: summary.clone(),
             position: summary.frontier,
             records: BTreeMap::new(),
@@ -826,7 +817,7 @@ impl Dispatcher {
             None => {}
         }
         // `attempts_max` may have been lowered since the record last failed, so check it again.
-        if self.policy.attempts_max.is_some_and(|attempts_max| state.attempts >= attempts_max) {
+        if retries::is_exhausted(state.attempts, &self.policy) {
             return Some(Obstacle::Dead(FailureCause::Retry, None));
         }
         if is_reset {
@@ -966,15 +957,16 @@ impl Dispatcher {
             _ => return Settled::Already,
         };
         let has_survived = held_ms.is_some() && outcome != Outcome::Unseen && (record.losses > 0 || record.is_isolated);
-        let member = || Some(Arc::clone(&holder.member_id));
+        let attempt =
+            |cause, reason, delay| FailedAttempt { cause, member: Some(Arc::clone(&holder.member_id)), reason, delay };
         match outcome {
             Outcome::Accept { result } => {
                 let result = result.filter(|_| !self.policy.result_retention.is_zero());
                 self.decide(offset, Decision::End(Ending::Accepted, result));
             }
-            Outcome::Release if record.state.releases < RELEASES_FREE => self.release(offset),
+            Outcome::Release if retries::has_free_releases(&record.state) => self.release(offset),
             Outcome::Release => {
-                self.fail(offset, FailureCause::Retry, (member(), Some("released too often".into())), None, now);
+                self.fail(offset, attempt(FailureCause::Retry, Some("released too often".into()), None), now);
             }
             Outcome::Unseen => {
                 if self.unless_cancelled(offset).is_some() {
@@ -984,9 +976,9 @@ impl Dispatcher {
             Outcome::Snooze { delay } => {
                 self.release_to(offset, RecordPhase::Waiting { due_ms: now.due_after(delay) });
             }
-            Outcome::Retry { delay, reason } => self.fail(offset, FailureCause::Retry, (member(), reason), delay, now),
+            Outcome::Retry { delay, reason } => self.fail(offset, attempt(FailureCause::Retry, reason, delay), now),
             Outcome::Reject { reason } if held_ms.is_none() => self.dead_letter(offset, FailureCause::Rejected, reason),
-            Outcome::Reject { reason } => self.fail(offset, FailureCause::Rejected, (member(), reason), None, now),
+            Outcome::Reject { reason } => self.fail(offset, attempt(FailureCause::Rejected, reason, None), now),
         }
         if has_survived {
             self.clear_losses(offset);
@@ -1131,32 +1123,25 @@ impl Dispatcher {
         self.release_to(offset, RecordPhase::Available);
     }
 
+    /// Ends a delivery without counting a failed attempt.
     fn release_to(&mut self, offset: Offset, phase: RecordPhase) {
         let Some(state) = self.unless_cancelled(offset) else { return };
-        // A job may snooze forever, and must still have free releases.
-        let is_counted = phase == RecordPhase::Available || state.releases < RELEASES_FREE / 2;
-        let releases = state.releases.saturating_add(is_counted.into());
-        self.decide(offset, Decision::Keep(UnsettledRecord { phase, releases, ..state }, None));
+        self.decide(offset, Decision::Keep(retries::released(state, phase), None));
     }
 
     /// Counts a failed attempt. The record is delivered again after a delay, or is dead if it has no attempts left.
-    fn fail(
-        &mut self,
-        offset: Offset,
-        cause: FailureCause,
-        (member, reason): (Option<Arc<str>>, Option<Arc<str>>),
-        delay: Option<Duration>,
-        now: Now,
-    ) {
+    fn fail(&mut self, offset: Offset, attempt: FailedAttempt, now: Now) {
         let Some(state) = self.unless_cancelled(offset) else { return };
+        let FailedAttempt { cause, member, reason, delay } = attempt;
+
         let attempts = state.attempts.saturating_add(1);
-        let phase = if cause == FailureCause::Rejected || self.policy.attempts_max.is_some_and(|max| attempts >= max) {
+        let phase = if cause == FailureCause::Rejected || retries::is_exhausted(attempts, &self.policy) {
             self.dead_letters.next_phase(cause)
         } else {
-            let backoff = self.policy.backoff.saturating_mul(1 << state.attempts.min(30)).min(self.policy.backoff_max);
-            let delay = delay.unwrap_or_else(|| backoff.mul_f64(0.5 + self.jitter.f64() / 2.0));
+            let delay = delay.unwrap_or_else(|| self.backoff.delay(state.attempts, &self.policy));
             RecordPhase::Waiting { due_ms: now.due_after(delay) }
         };
+
         let failure = Failure { offset, attempts, cause, member, reason, previous: state.last_failure };
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, attempts, ..state }, Some(Box::new(failure))));
     }
@@ -1170,7 +1155,7 @@ impl Dispatcher {
     /// record would otherwise use up the attempts of its neighbours.
     pub(crate) fn next_needs_own_poll(&mut self, now: Now) -> bool {
         let Some(offset) = self.next_deliverable(now) else { return false };
-        let shared_max = self.policy.attempts_max.map_or(SHARED_ATTEMPTS_MAX, |max| max.saturating_sub(1).max(1));
+        let shared_max = retries::shared_attempts_max(&self.policy);
         self.is_isolated(offset) || self.records.get(&offset).is_some_and(|record| record.state.attempts >= shared_max)
     }
 
@@ -1203,16 +1188,15 @@ impl Dispatcher {
     fn end_unreported(&mut self, offset: Offset, cause: FailureCause, is_to_blame: bool, now: Now) {
         let Some(record) = self.records.get_mut(&offset) else { return };
         let Some(lease) = &record.lease else { return };
-        if (lease.is_started && is_to_blame) || record.state.releases >= RELEASES_FREE {
+        if (lease.is_started && is_to_blame) || !retries::has_free_releases(&record.state) {
             let member = Arc::clone(&lease.holder.member_id);
             let is_used_up = cause == FailureCause::Timeout && lease.renewable_until <= now.instant;
             let reason = is_used_up.then(|| "the job ran longer than lock_max_ms".into());
-            return self.fail(offset, cause, (Some(member), reason), None, now);
+            return self.fail(offset, FailedAttempt { cause, member: Some(member), reason, delay: None }, now);
         }
         record.losses = record.losses.saturating_add(1);
-        // A queue that allows few attempts allows few uncounted ones too.
-        let losses_max = self.policy.attempts_max.map_or(LOSSES_MAX, |max| LOSSES_MAX.min(max.saturating_sub(1)));
-        record.is_isolated |= u32::from(record.losses) >= losses_max;
+
+        record.is_isolated |= u32::from(record.losses) >= retries::losses_max(&self.policy);
         self.release(offset);
     }
 
@@ -1261,7 +1245,9 @@ impl Dispatcher {
                 } else if outcome == TransactionOutcome::Commit {
                     self.end(offset, Ending::Accepted);
                 } else {
-                    self.fail(offset, FailureCause::Aborted, (None, None), None, now);
+                    let attempt =
+                        FailedAttempt { cause: FailureCause::Aborted, member: None, reason: None, delay: None };
+                    self.fail(offset, attempt, now);
                 }
             }
         }
