@@ -5,10 +5,6 @@
 //! state of one record, and takes effect once it is committed. While a record has an uncommitted decision, further
 //! requests for that record must wait and be retried. If a commit fails, the dispatcher is discarded instead of rolled
 //! back.
-//!
-//! The dispatcher *tracks* available, acquired and dead records, and those waiting for a retry: it keeps a full entry
-//! for each in memory. Delayed records, and those blocked behind an earlier record with the same key, can number
-//! millions. These are *parked*: only the compact maps of the replicated state list them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -31,42 +27,34 @@ use tokio::time::Instant;
 use crate::queues::record::{Lifetime, QueuedRecord, Terms, delay_max, millis};
 use crate::removal::Removal;
 
-mod available;
-mod cache;
 mod dead_letters;
 mod holder;
-mod isolated;
-mod keys;
 mod locks;
 mod lost_time;
 mod message_ids;
 mod mirrored;
 mod now;
+mod records;
 mod retries;
-mod sizes;
 #[cfg(test)]
 mod tests;
 mod tracked;
 mod transactions;
 mod unread;
 
-use available::AvailableRecords;
-use cache::RecordCache;
 use dead_letters::DeadLetters;
 pub(crate) use holder::Holder;
-use holder::Lease;
-use isolated::IsolatedRecords;
-use keys::Keys;
 pub(crate) use locks::Notice;
-use locks::{ADOPTION_PAUSE, Locks, UncommittedLock};
+use locks::{Locks, UncommittedLock};
 pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 use mirrored::MirroredRecords;
 pub(crate) use now::Now;
+pub(crate) use records::DeadRecord;
+use records::{LockTimer, RecordTable, Timeout, Tracked};
 use retries::{Backoff, FailedAttempt};
-use sizes::Sizes;
 pub(crate) use tracked::Ticket;
-use tracked::{Decision, Tracked, Update};
+use tracked::{Decision, Update};
 use transactions::{EndedTransaction, Transactions};
 use unread::UnreadCounts;
 
@@ -90,30 +78,12 @@ pub(crate) struct Dispatcher {
     /// The topic's `retention_ms`, if retention deletes its records.
     retention: Option<Duration>,
     backoff: Backoff,
-    /// The queue's replicated state as of the last commit. If a record also has an entry in `records`, that entry is
-    /// more recent.
-    committed: QueueSummary,
-    /// The next offset to read from the log.
-    position: Offset,
-    records: BTreeMap<Offset, Tracked>,
-    /// How many of `records` only wait for their delivery time, and are not parked because they hold a key. They do not
-    /// count towards `unsettled_max`; the size limit of the state bounds them.
-    scheduled: usize,
-    /// How many tracked and parked records count towards `length_max`. Reflects uncommitted decisions.
-    length: usize,
-    sizes: Sizes,
+    records: RecordTable,
     unread_counts: UnreadCounts,
     mirrored: MirroredRecords,
     /// False while the size limit of the state keeps the queue from reading.
     may_grow: bool,
-    available: AvailableRecords,
-    isolated: IsolatedRecords,
-    cache: RecordCache,
-    keys: Keys,
     message_ids: MessageIds,
-    /// The deadlines of records, earliest first: when a committed lock expires, or when a waiting record becomes
-    /// available.
-    timers: BTreeSet<(Instant, Offset)>,
     /// When the earliest record in `committed.delayed` becomes due.
     next_delayed_ms: Option<i64>,
     /// The ticket of the last update that woke delayed records. No more records are woken until it is committed.
@@ -142,8 +112,6 @@ pub(crate) struct Dispatcher {
     /// The old outcomes, results and message IDs that the next commit removes from the replicated state.
     forget: Forget,
 
-    /// The records that must still be copied to the dead-letter topic, keyed by dead-letter sequence number.
-    dead: BTreeMap<u64, Offset>,
     dead_letters: DeadLetters,
     log_start: Offset,
     /// Retention is waiting to delete the records below this offset. The unsettled ones must be dead-lettered first.
@@ -166,9 +134,6 @@ const UPDATES_MAX: usize = 4096;
 /// The dispatcher commits its read position at the latest after this many offsets. That commit lists every unsettled
 /// record in between, so this limit bounds its size.
 const FRONTIER_LAG_MAX: u64 = 16_384;
-
-/// Maximum number of records whose content is reloaded from the log in one read.
-const RELOAD_MAX: usize = 256;
 
 /// Why a record cannot be delivered now.
 enum Obstacle {
@@ -278,11 +243,6 @@ struct Expiry {
     last_now: Option<Now>,
 }
 
-/// Checks whether a record in this phase counts towards the length.
-const fn is_waiting(phase: RecordPhase) -> bool {
-    matches!(phase, RecordPhase::Available | RecordPhase::Waiting { .. })
-}
-
 /// Eviction pauses while this many updates and dead letters, taken together, are waiting to be written.
 const EVICTING_MAX: usize = 1024;
 
@@ -302,16 +262,6 @@ pub(crate) enum Changed {
     Missing,
     /// The queue is at its size limit, and cannot keep state for another record.
     Full,
-}
-
-/// A record to copy to the dead-letter topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DeadRecord {
-    pub(crate) number: u64,
-    pub(crate) offset: Offset,
-    pub(crate) attempts: u32,
-    pub(crate) cause: FailureCause,
-    pub(crate) last_failure: Option<RaftIndex>,
 }
 
 /// What one periodic retention check asks the dispatcher to remove.
@@ -355,21 +305,11 @@ impl Dispatcher {
             policy,
             retention: None,
             backoff: Backoff::new(takeover.jitter_seed),
-            committed: summary.clone(),
-            position: summary.frontier,
-            records: BTreeMap::new(),
-            scheduled: 0,
-            length: summary.delayed.len() + summary.blocked.len(),
-            sizes: Sizes::default(),
+            records: RecordTable::new(summary.clone()),
             unread_counts: UnreadCounts::default(),
             mirrored: MirroredRecords::default(),
             may_grow: true,
-            available: AvailableRecords::default(),
-            isolated: IsolatedRecords::default(),
-            cache: RecordCache::default(),
-            keys: Keys::default(),
             message_ids: state.message_ids.iter().copied().collect(),
-            timers: BTreeSet::new(),
             next_delayed_ms: next_delayed_ms(summary),
             woken: Ticket::default(),
             has_overdue: false,
@@ -383,7 +323,6 @@ impl Dispatcher {
             requested_frontier: summary.frontier,
             seek: None,
             forget: Forget::default(),
-            dead: BTreeMap::new(),
             dead_letters: DeadLetters::new(summary),
             log_start: Offset::ZERO,
             evict_below: Offset::ZERO,
@@ -396,10 +335,10 @@ impl Dispatcher {
             }
         }
         for (offset, order) in summary.blocked.iter() {
-            dispatcher.keys.block(RecordOrder::from_bits(order), offset);
+            dispatcher.records.restore_blocked(offset, RecordOrder::from_bits(order));
             dispatcher.unblock(RecordOrder::from_bits(order), now);
         }
-        dispatcher.size_blocked();
+        dispatcher.records.size_blocked(&dispatcher.policy);
         dispatcher
     }
 
@@ -407,7 +346,7 @@ impl Dispatcher {
     pub(crate) fn configure(&mut self, policy: Arc<QueuePolicy>, retention: Option<Duration>) {
         if policy != self.policy {
             // Discard the cached records, because their expiry and other `Terms` were computed from the old configs.
-            self.cache.clear();
+            self.records.cache_mut().clear();
         }
         if policy.filter != self.policy.filter
             || policy.dedup_window != self.policy.dedup_window
@@ -418,7 +357,7 @@ impl Dispatcher {
         let limited_bytes = self.policy.length_bytes_max.is_some();
         (self.policy, self.retention) = (policy, retention);
         if self.policy.length_bytes_max.is_some() != limited_bytes {
-            self.size_blocked();
+            self.records.size_blocked(&self.policy);
         }
     }
 
@@ -431,11 +370,6 @@ impl Dispatcher {
         self.locks.last_id()
     }
 
-    /// Returns the next offset to read from the log.
-    pub(crate) fn position(&self) -> Offset {
-        self.position
-    }
-
     /// Takes the pending notices for members. Each says that a lock was revoked or that a record was cancelled.
     pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
         self.locks.take_notices()
@@ -443,7 +377,7 @@ impl Dispatcher {
 
     /// Returns when the dispatcher must next run, if no event occurs before then.
     pub(crate) fn next_due(&self, now: Now) -> Option<Instant> {
-        let timer = self.timers.first().map(|(due, _)| *due);
+        let timer = self.records.next_timer();
         let lock = self.locks.oldest_uncommitted().map(|lock| lock.commit_due());
         let delayed = self.next_delayed_ms.filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
         let commit = self.commit_due().filter(|due| *due > now.instant);
@@ -451,140 +385,41 @@ impl Dispatcher {
     }
 
     /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
-    fn track(&mut self, offset: Offset, state: UnsettledRecord) -> &mut Tracked {
-        self.keys.activate(state.order);
-        let is_new = !self.is_parked(offset);
-        let arrived = self.expiry.arrived.filter(|_| is_new);
-        self.length += usize::from(is_new);
-        let value_bytes = self.sizes.unpark(offset);
-        self.records.entry(offset).insert_entry(Tracked { arrived, value_bytes, ..Tracked::new(state) }).into_mut()
-    }
-
-    /// Creates an entry in `records` for a parked (delayed or blocked) record. Returns `false` if there is no such
-    /// record, or if it already has an entry.
-    fn unpark(&mut self, offset: Offset) -> bool {
-        if self.records.contains_key(&offset) {
-            return false;
-        }
-        if let Some(delay) = self.committed.delayed.get(offset).map(Delay::from_bits) {
-            let state = UnsettledRecord { order: RecordOrder::new(None, delay.priority), ..UnsettledRecord::default() };
-            self.records.insert(offset, Tracked { rank: delay.due_ms, ..Tracked::new(state) });
-        } else if let Some(order) = self.committed.blocked.get(offset).map(RecordOrder::from_bits) {
-            self.track(offset, UnsettledRecord { order, ..UnsettledRecord::default() });
-            self.keys.unblock(order);
-        }
-        self.records.contains_key(&offset)
-    }
-
-    fn is_parked(&self, offset: Offset) -> bool {
-        self.committed.delayed.get(offset).or_else(|| self.committed.blocked.get(offset)).is_some()
+    fn track(&mut self, offset: Offset, state: UnsettledRecord) {
+        self.records.track(offset, state, self.expiry.arrived);
     }
 
     /// Unblocks the oldest record waiting for a key, unless another record with that key is still in progress. This
     /// needs no commit, because a new leader would choose the same record.
     fn unblock(&mut self, order: RecordOrder, now: Now) {
-        if let Some(offset) = self.keys.next_blocked(order, &self.committed.blocked)
-            && self.unpark(offset)
-        {
-            let is_reset = self.records.get(&offset).is_some_and(|record| record.state.order.is_reset());
-            // An operator's reset must invalidate the record's earlier locks by assigning a new lock ID. A blocked
-            // record stores no lock ID, so `restart` assigns it now.
-            if is_reset { self.restart(offset) } else { self.enter(offset, now) }
+        let Some(offset) = self.records.unpark_next_of_key(order) else { return };
+
+        // An operator's reset must invalidate the record's earlier locks by assigning a new lock ID. A blocked record
+        // stores no lock ID, so `restart` assigns it now.
+        if self.records.get(offset).is_some_and(|record| record.state.order.is_reset()) {
+            self.restart(offset);
+        } else {
+            self.enter(offset, now);
         }
     }
 
-    /// Fills in a record's key and priority. They are unknown if a member or operator referred to the record before the
-    /// dispatcher read it from the log.
-    fn learn_order(&mut self, offset: Offset, order: RecordOrder) {
-        let is_unknown = |record: &&mut Tracked| record.state.order == RecordOrder::default();
-        let Some(record) = self.records.get_mut(&offset).filter(is_unknown) else { return };
-        self.available.remove(offset, record);
-        record.state.order = order;
-        self.keys.activate(order);
-        if record.state.phase == RecordPhase::Available && !record.is_pending && !self.isolated.is_waiting(offset) {
-            self.available.insert(offset, record);
-        }
-    }
-
-    /// Adds a record to `available`, `timers` or `dead`, depending on its phase.
+    /// Lets a record take part in deliveries, timers or dead-lettering, depending on its phase.
     fn enter(&mut self, offset: Offset, now: Now) {
-        let Some(record) = self.records.get_mut(&offset) else { return };
-        record.is_pending = false;
-        record.set_waiting(is_waiting(record.state.phase), &mut self.length);
-        self.sizes.set(offset, record, sizes::counts_bytes(&record.state));
-        match record.state.phase {
-            RecordPhase::Available if record.is_isolated && !self.isolated.admit(offset) => {}
-            RecordPhase::Available => self.available.insert(offset, record),
-            RecordPhase::Locked { is_detached: true, .. } => record.timer = Some(now.instant + self.policy.lock),
-            // An earlier leader issued this lock. It expires unless the member reconnects and reports it in time.
-            RecordPhase::Locked { .. } => {
-                record.timer = Some(now.instant + self.policy.reconnect_timeout.max(ADOPTION_PAUSE));
-            }
-            RecordPhase::Waiting { due_ms } => {
-                (record.timer, record.is_scheduled) = (Some(now.at(due_ms)), record.state.lock_id == 0);
-                self.scheduled += usize::from(record.is_scheduled);
-            }
-            RecordPhase::Dead { number, .. } => drop(self.dead.insert(number, offset)),
-            // This dead letter was kept in case it had to block its key. Reading the record has shown that it has no
-            // key, so settle it.
-            RecordPhase::Blocking if record.state.order.key().is_none() && offset < self.position => {
-                return self.end_dead(offset);
-            }
-            RecordPhase::Blocking | RecordPhase::InTransaction { .. } => {}
+        if !self.records.enter(offset, &self.policy, now) {
+            self.end_dead(offset);
         }
-        self.timers.extend(record.timer.map(|due| (due, offset)));
     }
 
-    /// Removes a record from `available`, `timers` and `dead`, and takes it away from the member that holds it, if any.
-    fn leave(&mut self, offset: Offset) -> Option<&mut Tracked> {
-        if let Some((next, record)) = self.isolated.remove(offset).and_then(|next| self.records.get_key_value(&next)) {
-            self.available.insert(*next, record);
-        }
-        let record = self.records.get_mut(&offset)?;
-        match record.state.phase {
-            RecordPhase::Available => {
-                self.available.remove(offset, record);
-                self.cache.take(offset);
-            }
-            RecordPhase::Dead { number, .. } => drop(self.dead.remove(&number)),
-            RecordPhase::Locked { .. }
-            | RecordPhase::Waiting { .. }
-            | RecordPhase::Blocking
-            | RecordPhase::InTransaction { .. } => {}
-        }
-        if let Some(due) = record.timer.take() {
-            self.timers.remove(&(due, offset));
-        }
-        self.scheduled -= usize::from(std::mem::take(&mut record.is_scheduled));
-        record.lease = None;
-        Some(record)
-    }
-
-    /// Queues a change to a record's state for the next commit. The record must be in `records`, and must have no other
+    /// Queues a change to a record's state for the next commit. The record must be tracked, and must have no other
     /// uncommitted decision.
     fn decide(&mut self, offset: Offset, decision: Decision) {
-        self.leave(offset);
-        let Some(record) = self.records.get_mut(&offset) else { return };
-        debug_assert!(!record.is_pending, "record {offset} has two decisions");
-        record.is_pending = true;
-        let waits = match &decision {
-            Decision::End(..) => false,
-            Decision::Keep(state, _) => is_waiting(state.phase),
-            Decision::Delay(_) | Decision::Block => true,
-        };
-        record.set_waiting(waits, &mut self.length);
-        let counts_bytes = match &decision {
-            Decision::End(..) | Decision::Delay(_) => false,
-            Decision::Keep(state, _) => sizes::counts_bytes(state),
-            Decision::Block => true,
-        };
-        self.sizes.set(offset, record, counts_bytes);
-        let order = record.state.order;
-        if matches!(decision, Decision::Block) {
-            self.keys.block(order, offset);
-            self.keys.deactivate(order);
+        if self.records.begin_decision(offset, &decision) {
+            self.updates.push_back(Update::Record {
+                offset,
+                is_read: offset < self.records.position(),
+                decision: Some(decision),
+            });
         }
-        self.updates.push_back(Update::Record { offset, is_read: offset < self.position, decision: Some(decision) });
     }
 
     /// Decides that a record is settled.
@@ -594,13 +429,13 @@ impl Dispatcher {
 
     /// Decides that a record moves to another phase.
     fn move_to(&mut self, offset: Offset, phase: RecordPhase) {
-        let Some(record) = self.records.get(&offset) else { return };
+        let Some(record) = self.records.get(offset) else { return };
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..record.state }, None));
     }
 
     /// Marks a record for the dead-letter topic, without counting a failed delivery attempt.
     fn dead_letter(&mut self, offset: Offset, cause: FailureCause, reason: Option<Arc<str>>) {
-        let Some(state) = self.records.get(&offset).map(|record| record.state) else { return };
+        let Some(state) = self.records.get(offset).map(|record| record.state) else { return };
         let (attempts, previous) = (state.attempts, state.last_failure);
         let failure = Failure { offset, attempts, cause, member: None, reason, previous };
         let phase = self.dead_letters.next_phase(cause);
@@ -610,12 +445,12 @@ impl Dispatcher {
     /// Returns how many new records the dispatcher wants to read from the log. Returns 0 if enough records are
     /// available, or if a limit is reached.
     pub(crate) fn wanted(&self, has_members: bool) -> usize {
-        let is_short = self.available.len() < READ_AHEAD && !self.cache.is_full();
+        let is_short = self.records.available().len() < READ_AHEAD && !self.records.cache().is_full();
         let reads_ahead = self.policy.has_priority || self.policy.limits_length() || is_short;
         // Overdue records are older than unread ones, and go first. A queue with a maximum length must read to count.
-        let yields = self.has_overdue && (!self.policy.limits_length() || self.available.len() < READ_AHEAD);
+        let yields = self.has_overdue && (!self.policy.limits_length() || self.records.available().len() < READ_AHEAD);
         let is_busy = self.updates.len() >= UPDATES_MAX || yields || self.seek.is_some();
-        if is_busy || self.policy.is_restoring || !(reads_ahead || self.available.len() == 0) {
+        if is_busy || self.policy.is_restoring || !(reads_ahead || self.records.available().len() == 0) {
             return 0;
         }
         // The queue may have to pass many delayed, blocked or filtered records before it finds a deliverable one. Use
@@ -624,30 +459,26 @@ impl Dispatcher {
         let batch = if has_members || is_scanning { READ_RECORDS } else { READ_AHEAD };
         // If enough records are available, wait until there is room for many more. Even a read of one record decodes a
         // whole batch.
-        let room_min = if self.available.len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
+        let room_min = if self.records.available().len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
         // Unread entries in `records` do not count against the limit. Otherwise they could prevent their own read from
         // the log.
-        let read = self.in_progress().saturating_sub(self.records.range(self.position..).count());
+        let read =
+            self.records.in_progress().saturating_sub(self.records.tracked().range(self.records.position()..).count());
         let room = self.policy.unsettled_max.saturating_sub(read);
         if room < room_min { 0 } else { batch.min(room) }
     }
 
     /// Returns how many more records the dispatcher can hold before it reaches `unsettled_max`.
     fn room(&self) -> usize {
-        self.policy.unsettled_max.saturating_sub(self.in_progress())
+        self.policy.unsettled_max.saturating_sub(self.records.in_progress())
     }
 
-    /// Returns how many records count towards `unsettled_max`.
-    fn in_progress(&self) -> usize {
-        self.records.len() - self.scheduled
-    }
-
-    /// Adds the records that were read from [`Dispatcher::position`] up to `next_offset`. Gaps in the offsets, such as
+    /// Adds the records that were read from [`RecordTable::position`] up to `next_offset`. Gaps in the offsets, such as
     /// those of compaction and aborted transactions, count as settled. Returns the number of records that are not meant
     /// for this queue.
     pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
-        let (from, mut skipped) = (self.position, 0);
-        self.position = from.max(next_offset);
+        let (from, mut skipped) = (self.records.position(), 0);
+        self.records.advance_position(next_offset);
         if self.expiry.is_following {
             self.expiry.arrived = Some(now.instant);
         }
@@ -656,7 +487,8 @@ impl Dispatcher {
         }
         let blocking = self
             .records
-            .range(from..self.position)
+            .tracked()
+            .range(from..self.records.position())
             .filter(|(_, record)| record.state.phase == RecordPhase::Blocking && !record.is_pending);
         let blocking: Vec<Offset> = blocking.map(|(offset, _)| *offset).collect();
         for record in records.into_iter().filter(|record| record.content.offset >= from.get()) {
@@ -666,40 +498,45 @@ impl Dispatcher {
                 self.admit_one(record, now);
             }
         }
-        self.unread_counts.advance(self.position);
+        self.unread_counts.advance(self.records.position());
         blocking.into_iter().for_each(|offset| self.enter(offset, now));
-        if self.position.get() - self.requested_frontier.max(self.committed.frontier).get() >= FRONTIER_LAG_MAX {
-            self.advance_frontier(self.position, 0);
+        if self.records.position().get() - self.requested_frontier.max(self.records.committed().frontier).get()
+            >= FRONTIER_LAG_MAX
+        {
+            self.advance_frontier(self.records.position(), 0);
         }
         skipped
     }
 
     fn admit_one(&mut self, record: QueuedRecord, now: Now) {
-        let (offset, order) = (Offset::new(record.content.offset), record.terms.order);
+        let offset = Offset::new(record.content.offset);
+        let order = record.terms.order;
         let id = record.terms.message_id.map(|(hash, append_ms)| MessageId { offset, append_ms, hash });
-        let first = id.and_then(|id| self.message_ids.add(id, millis(self.policy.dedup_window)));
+        let original = id.and_then(|id| self.message_ids.add(id, millis(self.policy.dedup_window)));
         self.unread_counts.remove(offset, record.terms.value_bytes);
+
         // Most records lie behind all tracked ones, and need no search.
-        if self.records.last_key_value().is_some_and(|(last, _)| offset <= *last) && self.records.contains_key(&offset)
-        {
-            return self.learn_order(offset, order);
+        let may_be_tracked = self.records.tracked().last_key_value().is_some_and(|(last, _)| offset <= *last);
+        if may_be_tracked && self.records.is_tracked(offset) {
+            return self.records.learn_order(offset, order);
         }
-        if self.committed.ending(offset).is_some() || self.is_parked(offset) {
+        if self.records.is_parked_or_ended(offset) {
             return;
         }
-        let (is_blocked, state) = (self.keys.is_busy(order), UnsettledRecord { order, ..UnsettledRecord::default() });
-        let tracked = self.track(offset, state);
-        tracked.value_bytes = Some(record.terms.value_bytes);
-        tracked.priority_step = record.terms.priority_step;
-        if let Some(first) = first {
-            self.end(offset, Ending::Duplicate { distance: offset.get().saturating_sub(first.get()) });
+
+        let is_blocked = self.records.keys().is_busy(order);
+        let state = UnsettledRecord { order, ..UnsettledRecord::default() };
+        self.records.track_read(offset, state, &record.terms, self.expiry.arrived);
+
+        if let Some(original) = original {
+            self.end(offset, Ending::Duplicate { distance: offset.get().saturating_sub(original.get()) });
         } else if is_blocked {
             self.decide(offset, Decision::Block);
         } else if let Some(obstacle) = self.obstacle(offset, &state, &record.terms, now) {
             self.hold_back(offset, obstacle, now);
         } else {
             self.enter(offset, now);
-            self.cache.offer(record);
+            self.records.cache_mut().offer(record);
         }
     }
 
@@ -710,48 +547,30 @@ impl Dispatcher {
         self.updates.push_back(Update::Frontier { frontier, missed });
     }
 
-    /// Returns the offsets of records whose content must be reloaded from the log: the next record to deliver, and some
-    /// that follow it. Empty if the content of the next record is in memory.
-    pub(crate) fn unloaded(&self) -> Vec<Offset> {
-        let is_missing = |offset: &Offset| self.cache.get(*offset).is_none();
-        if self.available.next().filter(is_missing).is_none() {
-            return Vec::new();
-        }
-        let mut offsets: Vec<Offset> = self.available.upcoming().take(RELOAD_MAX).filter(is_missing).collect();
-        // Sort all but the first offset. The next record to deliver must be read first, because the read may stop
-        // early.
-        offsets[1..].sort_unstable();
-        offsets
-    }
-
     /// Frees the cached content of all records except the next one, whose expiry the dispatcher watches.
     pub(crate) fn unload(&mut self) {
-        self.cache.keep_only(self.available.next());
+        self.records.unload();
     }
 
     /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
     pub(crate) fn note_members(&mut self, has_members: bool) {
         self.expiry.has_members = has_members;
-        if !has_members {
-            self.cache.strip_content();
-        } else if self.cache.is_stripped {
-            self.cache.clear();
-        }
+        self.records.cache_mut().note_members(has_members);
     }
 
     /// Caches the content of records that were reloaded from the log. An entry is `None` if the log no longer has the
     /// record.
     pub(crate) fn load(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
-        if self.cache.is_full() {
-            self.cache.clear();
+        if self.records.cache().is_full() {
+            self.records.cache_mut().clear();
         }
         for (offset, record) in records {
-            let known = self.records.get(&offset);
+            let known = self.records.get(offset);
             if known.is_some_and(|known| known.state.phase == RecordPhase::Available && !known.is_pending) {
                 match record {
                     Some(record) => {
-                        self.learn_step(offset, record.terms.priority_step);
-                        self.cache.offer(record);
+                        self.records.learn_priority_step(offset, record.terms.priority_step);
+                        self.records.cache_mut().offer(record);
                     }
                     None if offset < self.log_start => self.end(offset, Ending::Missed),
                     None => self.end(offset, Ending::Compacted),
@@ -760,22 +579,13 @@ impl Dispatcher {
         }
     }
 
-    /// Moves an available record to its place within its priority.
-    fn learn_step(&mut self, offset: Offset, step: u8) {
-        let Some(record) = self.records.get_mut(&offset).filter(|record| record.priority_step != step) else { return };
-        let is_listed = self.available.remove(offset, record);
-        record.priority_step = step;
-        if is_listed {
-            self.available.insert(offset, record);
-        }
-    }
-
     /// Returns the next record to deliver, if its content is in memory. On the way, removes records that turn out to be
     /// undeliverable, such as expired or delayed ones.
     fn next_deliverable(&mut self, now: Now) -> Option<Offset> {
         loop {
-            let offset = self.available.next()?;
-            match self.obstacle(offset, &self.records.get(&offset)?.state, &self.cache.get(offset)?.terms, now) {
+            let offset = self.records.available().next()?;
+            match self.obstacle(offset, &self.records.get(offset)?.state, &self.records.cache().get(offset)?.terms, now)
+            {
                 Some(obstacle) => self.hold_back(offset, obstacle, now),
                 None => return Some(offset),
             }
@@ -792,17 +602,21 @@ impl Dispatcher {
         self.has_overdue = self.next_delayed_ms.is_some_and(|due_ms| due_ms <= now.ms);
         // Wake a few records even if the queue's state is at its size limit, because only deliveries can shrink the
         // state.
-        let room =
-            if may_grow { self.room() } else { WOKEN_WHEN_FULL.saturating_sub(self.in_progress()).min(self.room()) };
-        let is_short = self.policy.has_priority || self.available.len() < READ_AHEAD;
+        let room = if may_grow {
+            self.room()
+        } else {
+            WOKEN_WHEN_FULL.saturating_sub(self.records.in_progress()).min(self.room())
+        };
+        let is_short = self.policy.has_priority || self.records.available().len() < READ_AHEAD;
         if !self.has_overdue || !is_short || room == 0 {
             return;
         }
         let count = room.min(READ_AHEAD);
-        let due = self.committed.delayed.smallest(Delay { due_ms: now.ms, priority: PRIORITY_MAX }.bits(), count);
+        let due =
+            self.records.committed().delayed.smallest(Delay { due_ms: now.ms, priority: PRIORITY_MAX }.bits(), count);
         self.has_overdue = due.len() == count;
         for offset in due {
-            if self.unpark(offset) {
+            if self.records.unpark(offset) {
                 self.move_to(offset, RecordPhase::Available);
             }
         }
@@ -848,9 +662,9 @@ impl Dispatcher {
         match obstacle {
             Obstacle::Dead(cause, reason) => self.dead_letter(offset, cause, reason),
             Obstacle::Expired(time) => self.expire(offset, time),
-            Obstacle::Unconfirmed => self.set_aside(offset, now.instant + CONFIRMATION_INTERVAL),
-            Obstacle::Disputed => self.set_aside(offset, now.instant + DISPUTE_INTERVAL),
-            Obstacle::NotDue(due_ms) if self.records.get(&offset).is_some_and(|record| can_park(&record.state)) => {
+            Obstacle::Unconfirmed => self.records.set_aside(offset, now.instant + CONFIRMATION_INTERVAL),
+            Obstacle::Disputed => self.records.set_aside(offset, now.instant + DISPUTE_INTERVAL),
+            Obstacle::NotDue(due_ms) if self.records.get(offset).is_some_and(|record| can_park(&record.state)) => {
                 self.decide(offset, Decision::Delay(due_ms));
             }
             Obstacle::NotDue(due_ms) => self.move_to(offset, RecordPhase::Waiting { due_ms }),
@@ -859,47 +673,24 @@ impl Dispatcher {
 
     /// Returns the number of available records if [`Dispatcher::acquire`] would succeed, and otherwise 0.
     pub(crate) fn deliverable(&mut self, now: Now) -> usize {
-        if self.next_deliverable(now).is_some() && !self.is_paused(now) { self.available.len() } else { 0 }
+        if self.next_deliverable(now).is_some() && !self.is_paused(now) { self.records.available().len() } else { 0 }
     }
 
     /// Locks the next record for a member. Returns the record and its new state.
     pub(crate) fn acquire(&mut self, holder: &Arc<Holder>, now: Now) -> Option<(Box<QueuedRecord>, UnsettledRecord)> {
         let offset = self.next_deliverable(now).filter(|_| !self.is_paused(now))?;
-        let (content, record) = (self.cache.take(offset)?, self.records.get_mut(&offset)?);
-        self.available.remove(offset, record);
-        self.available.count_delivery(self.policy.has_strict_priority);
-        record.state.lock_id = self.locks.issue(offset, record.state.lock_id, now.instant);
-        record.state.phase =
-            RecordPhase::Locked { since_ms: now.ms, is_cancelled: false, is_detached: holder.is_detached };
-        record.set_waiting(false, &mut self.length);
-        self.sizes.set(offset, record, false);
-        record.lease = Some(Lease::new(holder, content.bytes, now.instant + self.policy.lock_max));
-        Some((content, record.state))
+        let issue = |earlier_id| self.locks.issue(offset, earlier_id, now.instant);
+        self.records.acquire(offset, holder, &self.policy, now, issue)
     }
 
     /// Extends a lock, or adopts one that an earlier leader has issued. Returns `false` if the lock is not valid.
     pub(crate) fn renew(&mut self, offset: Offset, lock_id: u64, holder: &Arc<Holder>, now: Now) -> bool {
         self.adopt(offset, lock_id, holder, now);
-        let Some(record) = self.records.get_mut(&offset) else { return false };
-        let RecordPhase::Locked { since_ms, is_cancelled, .. } = record.state.phase else { return false };
-        let is_foreign = record.member_id().is_some_and(|member_id| *member_id != holder.member_id);
-        if record.is_pending || record.state.lock_id != lock_id || is_foreign {
-            return false;
-        }
-        let lease = record.lease.get_or_insert_with(|| {
-            // `since_ms` may come from an earlier leader, whose clock may differ. So allow at least one more lock
-            // duration, even if `lock_max` seems used up.
-            let left = self.policy.lock_max.saturating_sub(Duration::from_millis(now.ms_since(since_ms)));
-            Lease::new(holder, 0, now.instant + left.max(self.policy.lock))
-        });
-        let expires = (now.instant + self.policy.lock).min(lease.renewable_until);
-        if let Some(earlier) = record.timer.replace(expires) {
-            self.timers.remove(&(earlier, offset));
-        }
-        self.timers.insert((expires, offset));
-        if is_cancelled {
+        let Some(record) = self.records.renew(offset, lock_id, holder, &self.policy, now) else { return false };
+
+        if let RecordPhase::Locked { is_cancelled: true, .. } = record.state.phase {
             // Notify the member of the cancellation again, as the first notice may have been lost when a stream broke.
-            self.notify(offset, true);
+            self.locks.notify(offset, record, true);
         }
         true
     }
@@ -910,7 +701,7 @@ impl Dispatcher {
             self.note_start(offset);
         }
         if renew.is_forwarded
-            && let Some(lease) = self.records.get_mut(&offset).and_then(|record| record.lease.as_mut())
+            && let Some(lease) = self.records.lease_mut(offset)
         {
             lease.free_bytes();
         }
@@ -927,14 +718,14 @@ impl Dispatcher {
     ) -> Settled {
         self.adopt(offset, lock_id, holder, now);
         let is_accept = matches!(outcome, Outcome::Accept { .. });
-        let Some(record) = self.records.get(&offset) else {
+        let Some(record) = self.records.get(offset) else {
             // The confirmation of a reject promises a dead letter, which an accepted record does not have.
             let is_reject = matches!(outcome, Outcome::Reject { .. });
-            let is_settled = match self.committed.ending(offset) {
+            let is_settled = match self.records.committed().ending(offset) {
                 Some(Ending::Accepted) => !is_reject,
                 Some(_) => !is_accept,
-                None if is_reject && offset >= self.committed.known_from => false,
-                None => offset < self.position && !self.is_parked(offset),
+                None if is_reject && offset >= self.records.committed().known_from => false,
+                None => offset < self.records.position() && !self.records.is_parked(offset),
             };
             let is_repeated = is_settled && self.locks.may_be_latest(lock_id);
             return if is_repeated { Settled::Already } else { Settled::Refused };
@@ -956,7 +747,7 @@ impl Dispatcher {
             }
             _ => return Settled::Already,
         };
-        let has_survived = held_ms.is_some() && outcome != Outcome::Unseen && (record.losses > 0 || record.is_isolated);
+        let has_survived = held_ms.is_some() && outcome != Outcome::Unseen && record.has_losses();
         let attempt =
             |cause, reason, delay| FailedAttempt { cause, member: Some(Arc::clone(&holder.member_id)), reason, delay };
         match outcome {
@@ -981,14 +772,15 @@ impl Dispatcher {
             Outcome::Reject { reason } => self.fail(offset, attempt(FailureCause::Rejected, reason, None), now),
         }
         if has_survived {
-            self.clear_losses(offset);
+            self.records.clear_losses(offset);
         }
         Settled::Pending { held_ms }
     }
 
     /// Releases the records of a member, except those in `kept`.
     pub(crate) fn release_all(&mut self, holder: &Holder, kept: &BTreeSet<Offset>) {
-        self.held_by(holder)
+        self.records
+            .held_by(holder)
             .into_iter()
             .filter(|offset| !kept.contains(offset))
             .for_each(|offset| self.release(offset));
@@ -1001,53 +793,47 @@ impl Dispatcher {
         self.commit_locks(|_| true);
     }
 
-    /// Does the work that is due at `now`: commits locks older than `LOCK_COMMIT_DELAY`, ends expired locks, and makes
-    /// waiting records available once they are due.
+    /// Does the work that is due at `now`: commits the locks that members have held for a while, ends expired locks, and
+    /// makes waiting records available once they are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
         self.locks.resume_if_due(now.instant);
         self.commit_locks(|lock| lock.commit_due() <= now.instant);
-        while let Some((_, offset)) = self.timers.first().copied().filter(|(due, _)| *due <= now.instant) {
-            self.timers.pop_first();
-            let Some(record) = self.records.get_mut(&offset) else { continue };
-            record.timer = None;
-            self.scheduled -= usize::from(std::mem::take(&mut record.is_scheduled));
-            if record.state.phase == RecordPhase::Available && now.confirmed.is_none() {
-                self.set_aside(offset, now.instant + CONFIRMATION_INTERVAL);
-            } else if let RecordPhase::Waiting { .. } | RecordPhase::Available = record.state.phase {
-                record.state.phase = RecordPhase::Available;
-                self.enter(offset, now);
-            } else if record.lease.is_some() {
-                self.notify(offset, false);
-                self.end_unreported(offset, FailureCause::Timeout, true, now);
-            } else {
-                // This lock comes from an earlier leader, and no member has claimed it in time. Release the record,
-                // because a failover must not count as a failed attempt.
-                self.release(offset);
+
+        while let Some((offset, timeout)) = self.records.pop_timeout(now.instant) {
+            match timeout {
+                Timeout::SetAside if now.confirmed.is_none() => {
+                    self.records.set_aside(offset, now.instant + CONFIRMATION_INTERVAL);
+                }
+                Timeout::SetAside | Timeout::Wait => self.enter(offset, now),
+                Timeout::Lock => {
+                    self.notify(offset, false);
+                    self.end_unreported(offset, FailureCause::Timeout, true, now);
+                }
+                // A failover must not count as a failed attempt.
+                Timeout::UnclaimedLock => self.release(offset),
             }
         }
     }
 
     /// Queues a notice for the member that holds a record, if there is one.
     fn notify(&mut self, offset: Offset, is_cancellation: bool) {
-        if let Some(record) = self.records.get(&offset) {
+        if let Some(record) = self.records.get(offset) {
             self.locks.notify(offset, record, is_cancellation);
         }
     }
 
     /// Schedules a record's lock to be committed.
     fn commit_lock(&mut self, offset: Offset) {
-        self.updates.push_back(Update::Record { offset, is_read: offset < self.position, decision: None });
+        self.updates.push_back(Update::Record { offset, is_read: offset < self.records.position(), decision: None });
     }
 
+    /// Schedules the uncommitted locks to be committed, oldest first, until one is not due.
     fn commit_locks(&mut self, is_due: impl Fn(&UncommittedLock) -> bool) {
-        while let Some(lock @ UncommittedLock { since, offset, lock_id }) = self.locks.oldest_uncommitted() {
-            let held = self.records.get_mut(&offset);
-            if let Some(record) = held.filter(|record| record.state.lock_id == lock_id && record.lease.is_some()) {
-                if !is_due(&lock) {
-                    return;
-                }
-                self.timers.insert((*record.timer.get_or_insert(since + self.policy.lock), offset));
-                self.commit_lock(offset);
+        while let Some(lock) = self.locks.oldest_uncommitted() {
+            match self.records.start_lock_timer(&lock, &self.policy, &is_due) {
+                LockTimer::Started => self.commit_lock(lock.offset),
+                LockTimer::NotDue => return,
+                LockTimer::LockEnded => {}
             }
             self.locks.remove_oldest_uncommitted();
         }
@@ -1074,7 +860,7 @@ impl Dispatcher {
         if !self.locks.may_be_inherited(offset, lock_id) {
             return;
         }
-        let is_cancelled = match self.records.get(&offset) {
+        let is_cancelled = match self.records.get(offset) {
             Some(record) if record.is_pending || record.state.lock_id >= lock_id => return,
             Some(record) => match record.state.phase {
                 RecordPhase::Dead { .. } | RecordPhase::Blocking | RecordPhase::InTransaction { .. } => return,
@@ -1082,9 +868,10 @@ impl Dispatcher {
                 RecordPhase::Available | RecordPhase::Waiting { .. } => false,
             },
             None => {
-                let is_new =
-                    offset >= self.position && self.committed.ending(offset).is_none() && !self.is_parked(offset);
-                if !is_new || self.in_progress() >= 2 * self.policy.unsettled_max {
+                let is_new = offset >= self.records.position()
+                    && self.records.committed().ending(offset).is_none()
+                    && !self.records.is_parked(offset);
+                if !is_new || self.records.in_progress() >= 2 * self.policy.unsettled_max {
                     return;
                 }
                 self.track(offset, UnsettledRecord::default());
@@ -1092,24 +879,16 @@ impl Dispatcher {
             }
         };
         self.notify(offset, false);
-        if let Some(record) = self.leave(offset) {
-            (record.state.phase, record.state.lock_id) =
-                (RecordPhase::Locked { since_ms: now.ms, is_cancelled, is_detached: holder.is_detached }, lock_id);
-        }
+        let phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled, is_detached: holder.is_detached };
+        self.records.adopt(offset, lock_id, phase);
         self.enter(offset, now);
         self.commit_lock(offset);
-    }
-
-    /// Lists the records that a member holds.
-    pub(crate) fn held_by(&self, holder: &Holder) -> Vec<Offset> {
-        let held = self.records.iter().filter(|(_, record)| record.member_id() == Some(&holder.member_id));
-        held.map(|(offset, _)| *offset).collect()
     }
 
     /// Called when a delivery ends without success. If the record was cancelled meanwhile, settles it as cancelled and
     /// returns `None`. Otherwise returns its state.
     fn unless_cancelled(&mut self, offset: Offset) -> Option<UnsettledRecord> {
-        let state = self.records.get(&offset)?.state;
+        let state = self.records.get(offset)?.state;
         if let RecordPhase::Locked { is_cancelled: true, .. } | RecordPhase::InTransaction { is_cancelled: true, .. } =
             state.phase
         {
@@ -1146,29 +925,20 @@ impl Dispatcher {
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, attempts, ..state }, Some(Box::new(failure))));
     }
 
-    /// Checks whether a record is isolated.
-    pub(crate) fn is_isolated(&self, offset: Offset) -> bool {
-        self.isolated.current == Some(offset) || self.isolated.is_waiting(offset)
-    }
-
     /// Checks whether a share consumer must get the next record alone. Such a consumer fails its whole poll, so one bad
     /// record would otherwise use up the attempts of its neighbours.
     pub(crate) fn next_needs_own_poll(&mut self, now: Now) -> bool {
         let Some(offset) = self.next_deliverable(now) else { return false };
         let shared_max = retries::shared_attempts_max(&self.policy);
-        self.is_isolated(offset) || self.records.get(&offset).is_some_and(|record| record.state.attempts >= shared_max)
+        self.records.is_isolated(offset)
+            || self.records.get(offset).is_some_and(|record| record.state.attempts >= shared_max)
     }
 
     /// Notes that the member that holds a record has started to process it.
     pub(crate) fn note_start(&mut self, offset: Offset) {
-        if let Some(lease) = self.records.get_mut(&offset).and_then(|record| record.lease.as_mut()) {
+        if let Some(lease) = self.records.lease_mut(offset) {
             lease.is_started = true;
         }
-    }
-
-    /// Forgets the losses of a record, because a member has survived it or an operator has reset it.
-    fn clear_losses(&mut self, offset: Offset) {
-        self.records.entry(offset).and_modify(|record| (record.losses, record.is_isolated) = (0, false));
     }
 
     /// Ends the deliveries of a member that did not reconnect in time. `holds_one` says that the member holds a single
@@ -1177,27 +947,31 @@ impl Dispatcher {
         // A member that reports starts may run further records from other brokers.
         let holds_one = holds_one && !holder.reports_starts;
         // Judge all records first: ending the delivery of one isolated record changes which one is current.
-        let judged = self.held_by(holder).into_iter().map(|offset| (offset, holds_one || self.is_isolated(offset)));
+        let judged = self
+            .records
+            .held_by(holder)
+            .into_iter()
+            .map(|offset| (offset, holds_one || self.records.is_isolated(offset)));
         for (offset, is_to_blame) in judged.collect::<Vec<_>>() {
             self.end_unreported(offset, FailureCause::MemberLost, is_to_blame, now);
         }
     }
 
     /// Ends a delivery whose member has reported no outcome. Counts a failed attempt only if the member has started the
-    /// record, and the failure `is_to_blame`: it belongs to this record rather than to any of several.
+    /// record, and the record `is_to_blame`: the failure belongs to it rather than to any of several.
     fn end_unreported(&mut self, offset: Offset, cause: FailureCause, is_to_blame: bool, now: Now) {
-        let Some(record) = self.records.get_mut(&offset) else { return };
+        let Some(record) = self.records.get(offset) else { return };
         let Some(lease) = &record.lease else { return };
+
         if (lease.is_started && is_to_blame) || !retries::has_free_releases(&record.state) {
-            let member = Arc::clone(&lease.holder.member_id);
+            let member = Some(Arc::clone(&lease.holder.member_id));
             let is_used_up = cause == FailureCause::Timeout && lease.renewable_until <= now.instant;
             let reason = is_used_up.then(|| "the job ran longer than lock_max_ms".into());
-            return self.fail(offset, FailedAttempt { cause, member: Some(member), reason, delay: None }, now);
+            self.fail(offset, FailedAttempt { cause, member, reason, delay: None }, now);
+        } else {
+            self.records.count_loss(offset, retries::losses_max(&self.policy));
+            self.release(offset);
         }
-        record.losses = record.losses.saturating_add(1);
-
-        record.is_isolated |= u32::from(record.losses) >= retries::losses_max(&self.policy);
-        self.release(offset);
     }
 
     /// Accepts a record in the transaction that a producer has open in this partition.
@@ -1213,7 +987,7 @@ impl Dispatcher {
         now: Now,
     ) -> Settled {
         self.adopt(offset, lock_id, holder, now);
-        let Some(record) = self.records.get(&offset) else { return Settled::Refused };
+        let Some(record) = self.records.get(offset) else { return Settled::Refused };
         if record.is_pending {
             return Settled::Later;
         }
@@ -1224,7 +998,7 @@ impl Dispatcher {
             RecordPhase::InTransaction { producer_id: other, .. } if other == producer_id => Settled::Already,
             // A pending seek is about to revoke the lock.
             RecordPhase::Locked { since_ms, is_cancelled, .. } if self.seek.is_none() => {
-                self.clear_losses(offset);
+                self.records.clear_losses(offset);
                 self.transactions.add(producer_id, offset);
                 self.move_to(offset, RecordPhase::InTransaction { producer_id, is_cancelled });
                 Settled::Pending { held_ms: Some(now.ms_since(since_ms)) }
@@ -1240,7 +1014,7 @@ impl Dispatcher {
     pub(crate) fn end_transactions(&mut self, outcome_of: impl Fn(ProducerId) -> Option<TransactionOutcome>, now: Now) {
         for EndedTransaction { producer_id, outcome, offsets } in self.transactions.take_ended(outcome_of) {
             for offset in offsets {
-                if self.records.get(&offset).is_some_and(|record| record.is_pending) {
+                if self.records.get(offset).is_some_and(|record| record.is_pending) {
                     self.transactions.add(producer_id, offset);
                 } else if outcome == TransactionOutcome::Commit {
                     self.end(offset, Ending::Accepted);
@@ -1263,17 +1037,14 @@ impl Dispatcher {
         !self.transactions.is_empty()
     }
 
-    /// Checks whether a record's accept in a transaction is committed, and the outcome is not.
-    pub(crate) fn is_in_transaction(&self, offset: Offset) -> bool {
-        self.records.get(&offset).is_some_and(|record| matches!(record.state.phase, RecordPhase::InTransaction { .. }))
-    }
-
     /// Makes the commit of the current [`Dispatcher::ticket`] prove that this dispatcher knows the replicated state,
     /// whose version is `stored_version`, and that no change of an earlier dispatcher can still be applied.
     ///
     /// Any commit proves both, because a change applies to one version only.
     pub(crate) fn fence(&mut self, stored_version: u64) {
-        if self.updates.is_empty() && (self.done == Ticket::default() || self.committed.version != stored_version) {
+        if self.updates.is_empty()
+            && (self.done == Ticket::default() || self.records.committed().version != stored_version)
+        {
             self.advance_frontier(Offset::ZERO, 0);
         }
     }
@@ -1294,7 +1065,7 @@ impl Dispatcher {
         if self.in_flight.is_some() || (self.updates.is_empty() && self.seek.is_none()) {
             return None;
         }
-        let QueueSummary { version, frontier, .. } = self.committed;
+        let QueueSummary { version, frontier, .. } = *self.records.committed();
         let mut change = QueueChange {
             queue: self.takeover.queue,
             version,
@@ -1321,7 +1092,7 @@ impl Dispatcher {
 
     /// Commits where a queue without state starts, so that the next leader does not choose a later offset.
     pub(crate) fn commit_start(&mut self) {
-        self.advance_frontier(self.committed.frontier, 0);
+        self.advance_frontier(self.records.committed().frontier, 0);
     }
 
     /// Checks whether the change in flight is a seek. After its commit, a new dispatcher must replace this one.
@@ -1341,7 +1112,7 @@ impl Dispatcher {
         let Some((taken, _)) = self.in_flight.take() else { return };
         self.next_delayed_ms = next_delayed_ms(&summary);
         self.dead_letters.note_commit(&summary);
-        self.committed = summary;
+        self.records.set_committed(summary);
         self.done.0 += taken as u64;
         let mut keys = Vec::new();
         for _ in 0..taken {
@@ -1352,20 +1123,9 @@ impl Dispatcher {
             self.discarded.remove(&offset);
             if let Decision::Keep(state, failure) = decision {
                 let last_failure = failure.map(|_| index).or(state.last_failure);
-                if let Some(record) = self.records.get_mut(&offset) {
-                    record.state = UnsettledRecord { order: record.state.order, last_failure, ..state };
-                }
+                self.records.set_state(offset, UnsettledRecord { last_failure, ..state });
                 self.enter(offset, now);
-            } else if let Some(mut record) = self.records.remove(&offset) {
-                let order = record.state.order;
-                self.sizes.set(offset, &mut record, false);
-                if matches!(decision, Decision::Block) && self.policy.length_bytes_max.is_some() {
-                    self.sizes.park(offset, record.value_bytes);
-                }
-                match decision {
-                    Decision::Block => self.keys.parked(order, offset),
-                    _ => self.keys.deactivate(order),
-                }
+            } else if let Some(order) = self.records.untrack(offset, &decision, &self.policy) {
                 keys.extend(order.key().map(|_| order));
             }
         }
@@ -1392,7 +1152,7 @@ impl Dispatcher {
             if is_read {
                 change.frontier = change.frontier.max(offset.next());
             }
-            let current = || self.records.get(&offset).map_or_default(|record| record.state);
+            let current = || self.records.get(offset).map_or_default(|record| record.state);
             match decision {
                 None => {
                     if let state @ UnsettledRecord { phase: RecordPhase::Locked { .. }, .. } = current() {
@@ -1428,9 +1188,9 @@ impl Dispatcher {
         untracked.sort_unstable();
         // A record below the frontier counts as settled unless the replicated state lists it. So the change must list
         // every unsettled record between the old frontier and the new one.
-        for (offset, record) in self.records.range(self.committed.frontier..change.frontier) {
+        for (offset, record) in self.records.tracked().range(self.records.committed().frontier..change.frontier) {
             // A record with an ending, or a parked one, stays so until its own update is committed.
-            let is_listed = || self.committed.ending(*offset).is_some() || self.is_parked(*offset);
+            let is_listed = || self.records.committed().ending(*offset).is_some() || self.records.is_parked(*offset);
             if untracked.binary_search(offset).is_err() && !is_listed() {
                 unsettled.entry(*offset).or_insert_with(|| record.state);
             }
@@ -1449,8 +1209,8 @@ impl Dispatcher {
             first_kept.map_or(Offset::ZERO, |(offset, _)| offset)
         };
         let mut forget = std::mem::take(&mut self.forget);
-        forget.endings_below = forget.endings_below.max(excess(&self.committed.endings, ENDINGS_MAX));
-        forget.results_below = forget.results_below.max(excess(&self.committed.results, RESULTS_MAX));
+        forget.endings_below = forget.endings_below.max(excess(&self.records.committed().endings, ENDINGS_MAX));
+        forget.results_below = forget.results_below.max(excess(&self.records.committed().results, RESULTS_MAX));
         // Remove expired message IDs only if this change includes all pending decisions, because one of them may drop a
         // duplicate. If the ID were removed and that decision lost, the next leader would deliver the duplicate.
         if has_all_updates {
@@ -1464,7 +1224,8 @@ impl Dispatcher {
     pub(crate) fn count_removals(&self, has_dead_letter_topic: bool, mut count: impl FnMut(Removal, u64)) {
         let Some((taken, _)) = self.in_flight else { return };
         if let Some(target) = self.seek.filter(|_| self.is_seeking()) {
-            return count(Removal::JobDiscarded, self.unsettled_below(target));
+            let listed = self.records.tracked().range(..target).count() + self.records.parked_below(target).count();
+            return count(Removal::JobDiscarded, listed as u64 + self.records.unread(target));
         }
         for update in self.updates.iter().take(taken) {
             match update {
@@ -1502,12 +1263,6 @@ impl Dispatcher {
             }),
             Decision::Keep(..) | Decision::Delay(_) | Decision::Block => None,
         }
-    }
-
-    fn unsettled_below(&self, end: Offset) -> u64 {
-        let parked = self.committed.delayed.iter().chain(self.committed.blocked.iter());
-        let parked = parked.filter(|(offset, _)| *offset < end && !self.records.contains_key(offset));
-        (self.records.range(..end).count() + parked.count()) as u64 + self.unread(end)
     }
 
     /// Continues with the time that the partition has lost before this dispatcher.
@@ -1550,21 +1305,10 @@ impl Dispatcher {
         let Some(last) = self.expiry.last_now.replace(now) else { return };
         if now.ms < last.ms {
             // The cached records were read by a clock that was ahead.
-            self.cache.start_lifetimes_by(now.ms);
+            self.records.cache_mut().start_lifetimes_by(now.ms);
         }
         if now.ms_at(last.instant).saturating_sub(last.ms) > DRIFT_MAX_MS {
-            self.advance_timers(now);
-        }
-    }
-
-    /// Sets the timers of waiting records again, because the monotonic clock has not followed a jump forwards.
-    fn advance_timers(&mut self, now: Now) {
-        for (offset, record) in &mut self.records {
-            if let (RecordPhase::Waiting { due_ms }, Some(timer)) = (record.state.phase, &mut record.timer) {
-                self.timers.remove(&(*timer, *offset));
-                *timer = now.at(due_ms).min(*timer);
-                self.timers.insert((*timer, *offset));
-            }
+            self.records.advance_timers(now);
         }
     }
 
@@ -1611,13 +1355,13 @@ impl Dispatcher {
 
     fn end_of_lifetime(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
         let lifetime = terms.lifetime.filter(|_| !self.expiry.lost.is_ongoing())?;
-        let end_ms = self.end_of(lifetime, self.records.get(&offset).and_then(|record| record.arrived), now);
+        let end_ms = self.end_of(lifetime, self.records.get(offset).and_then(|record| record.arrived), now);
         // If a member has been waiting since before that end, only the queue has kept the record from it.
         let is_owed = self.expiry.wanted_since.is_some_and(|since| now.ms_at(since) < end_ms)
             && state.attempts == 0
             && state.releases == 0
             && terms.deliver_ms < Some(end_ms)
-            && self.committed.blocked.get(offset).is_none();
+            && self.records.committed().blocked.get(offset).is_none();
         (!is_owed).then_some(end_ms)
     }
 
@@ -1639,18 +1383,11 @@ impl Dispatcher {
         }
     }
 
-    /// Keeps an available record out of the deliveries until `due`. Commits nothing.
-    fn set_aside(&mut self, offset: Offset, due: Instant) {
-        let Some(record) = self.leave(offset) else { return };
-        record.timer = Some(due);
-        self.timers.insert((due, offset));
-    }
-
     /// Returns when the next record expires, or a wait for members ends.
     fn next_expiry(&self, now: Now) -> Option<Instant> {
-        let expires_ms = self.available.next().and_then(|offset| {
-            let state = self.records.get(&offset).map(|record| &record.state).filter(|it| !it.order.is_reset())?;
-            self.expires_ms(offset, state, &self.cache.get(offset)?.terms, now)
+        let expires_ms = self.records.available().next().and_then(|offset| {
+            let state = self.records.get(offset).map(|record| &record.state).filter(|it| !it.order.is_reset())?;
+            self.expires_ms(offset, state, &self.records.cache().get(offset)?.terms, now)
         });
         let expiry =
             expires_ms.map(|ms| if ms > now.ms { now.wake_at(ms) } else { now.instant + CONFIRMATION_INTERVAL });
@@ -1678,9 +1415,9 @@ impl Dispatcher {
             return None;
         }
         if self.policy.length_bytes_max.is_some_and(|max| self.waiting_bytes() >= max) {
-            return Some(self.position);
+            return Some(self.records.position());
         }
-        let room = self.policy.length_max?.saturating_sub(self.length + self.unread_counts.records);
+        let room = self.policy.length_max?.saturating_sub(self.records.length() + self.unread_counts.records);
         Some(Offset::new(self.counted_end().get().saturating_add(room as u64).min(Offset::MAX.get())))
     }
 
@@ -1699,7 +1436,7 @@ impl Dispatcher {
         {
             return;
         }
-        let is_delivering = self.expiry.wanted_since.is_some() && self.available.len() > 0;
+        let is_delivering = self.expiry.wanted_since.is_some() && self.records.available().len() > 0;
         if is_delivering || self.expiry.lost.is_ongoing() || self.expiry.catch_up_until > Some(now.instant) {
             return;
         }
@@ -1712,14 +1449,14 @@ impl Dispatcher {
         if self.unread_counts.records > 0 && self.may_grow && self.wanted(true) > 0 {
             return;
         }
-        let room = EVICTING_MAX.saturating_sub(self.updates.len() + self.dead.len());
+        let room = EVICTING_MAX.saturating_sub(self.updates.len() + self.records.dead_offsets().len());
         let oldest = if excess > 0 { self.oldest_waiting(excess.min(room)) } else { self.oldest_bytes(room) };
         for offset in oldest {
             // The oldest record goes first, so wait for the commit of its decision.
-            if self.records.get(&offset).is_some_and(|record| record.is_pending) {
+            if self.records.get(offset).is_some_and(|record| record.is_pending) {
                 return;
             }
-            self.unpark(offset);
+            self.records.unpark(offset);
             self.dead_letter(offset, FailureCause::Overflow, None);
         }
     }
@@ -1744,8 +1481,9 @@ impl Dispatcher {
                 let id = MessageId { offset, append_ms, hash };
                 self.unread_counts.is_duplicate(id, millis(self.policy.dedup_window), &self.message_ids)
             });
-            let has_state =
-                self.records.contains_key(&offset) || self.is_parked(offset) || self.committed.ending(offset).is_some();
+            let has_state = self.records.is_tracked(offset)
+                || self.records.is_parked(offset)
+                || self.records.committed().ending(offset).is_some();
             if !has_state && !is_duplicate && terms.deliver_ms <= Some(now.ms) {
                 self.unread_counts.add(offset, terms.value_bytes);
             }
@@ -1755,49 +1493,38 @@ impl Dispatcher {
 
     /// Returns tracked or blocked records whose sizes the queue needs.
     pub(crate) fn unmeasured(&self) -> Vec<Offset> {
-        if self.policy.length_bytes_max.is_some() { self.sizes.unknown().collect() } else { Vec::new() }
+        if self.policy.length_bytes_max.is_some() { self.records.sizes().unknown().collect() } else { Vec::new() }
     }
 
     /// Notes the sizes of records. An entry is `None` if the log no longer has the record.
     pub(crate) fn measure(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
         for (offset, found) in records {
-            let value_bytes = found.map_or(0, |found| found.terms.value_bytes);
-            match self.records.get_mut(&offset) {
-                Some(record) => self.sizes.learn(offset, record, value_bytes),
-                None => self.sizes.learn_parked(offset, value_bytes),
-            }
-        }
-    }
-
-    /// Starts or stops to keep the sizes of blocked records. Only a limit of bytes needs that memory.
-    fn size_blocked(&mut self) {
-        for (offset, _) in self.committed.blocked.iter() {
-            self.sizes.unpark(offset);
-            if self.policy.length_bytes_max.is_some() && !self.records.contains_key(&offset) {
-                self.sizes.park(offset, None);
-            }
+            self.records.learn_size(offset, found.map_or(0, |found| found.terms.value_bytes));
         }
     }
 
     fn describe_length(&self) -> v1::QueueLength {
         v1::QueueLength {
-            records: (self.length + self.unread_counts.records) as u64,
+            records: (self.records.length() + self.unread_counts.records) as u64,
             bytes: self.waiting_bytes(),
-            end_offset: self.sizes.unknown().take(1).fold(self.counted_end(), Offset::min).get(),
+            end_offset: self.records.sizes().unknown().take(1).fold(self.counted_end(), Offset::min).get(),
         }
     }
 
     fn counted_end(&self) -> Offset {
-        self.unread_counts.end.max(self.position)
+        self.unread_counts.end.max(self.records.position())
     }
 
     fn waiting_bytes(&self) -> u64 {
-        self.sizes.bytes + self.unread_counts.bytes
+        self.records.sizes().bytes() + self.unread_counts.bytes
     }
 
     /// Counts the records beyond `length_max`.
     fn excess(&self) -> usize {
-        let over = self.policy.length_max.and_then(|max| (self.length + self.unread_counts.records).checked_sub(max));
+        let over = self
+            .policy
+            .length_max
+            .and_then(|max| (self.records.length() + self.unread_counts.records).checked_sub(max));
         over.map_or(0, |over| over.saturating_sub(self.not_due()))
     }
 
@@ -1806,10 +1533,10 @@ impl Dispatcher {
     }
 
     fn oldest_waiting(&self, count: usize) -> Vec<Offset> {
-        let tracked = self.records.iter().filter(|(_, record)| record.is_waiting && !record.is_scheduled);
+        let tracked = self.records.tracked().iter().filter(|(_, record)| record.is_waiting() && !record.is_scheduled());
         let mut oldest: Vec<Offset> = tracked.map(|(offset, _)| *offset).take(count).collect();
-        let blocked = self.committed.blocked.iter().map(|(offset, _)| offset);
-        oldest.extend(blocked.filter(|offset| !self.records.contains_key(offset)).take(count));
+        let blocked = self.records.committed().blocked.iter().map(|(offset, _)| offset);
+        oldest.extend(blocked.filter(|offset| !self.records.is_tracked(*offset)).take(count));
         oldest.sort_unstable();
         oldest.truncate(count);
         oldest
@@ -1819,9 +1546,9 @@ impl Dispatcher {
     fn oldest_bytes(&self, count: usize) -> Vec<Offset> {
         let mut bytes = self.waiting_bytes();
         let mut oldest = Vec::new();
-        let tracked = self.records.iter().filter(|(_, record)| record.counts_bytes).take(count);
-        let mut counted: Vec<_> = tracked.map(|(offset, record)| (*offset, record.value_bytes)).collect();
-        counted.extend(self.sizes.parked().take(count));
+        let tracked = self.records.tracked().iter().filter(|(_, record)| record.counts_bytes()).take(count);
+        let mut counted: Vec<_> = tracked.map(|(offset, record)| (*offset, record.value_bytes())).collect();
+        counted.extend(self.records.sizes().parked().take(count));
         counted.sort_unstable();
         // A record of unknown size is not in the total either, so the later ones exceed the limit without it.
         for (offset, value_bytes) in counted.into_iter().take(count) {
@@ -1836,11 +1563,11 @@ impl Dispatcher {
 
     /// Counts the records that only wait for their delivery time, or for the commit that begins or ends this wait.
     fn not_due(&self) -> usize {
-        let mut count = self.committed.delayed.len() + self.scheduled;
+        let mut count = self.records.committed().delayed.len() + self.records.scheduled();
         for update in &self.updates {
             let Update::Record { offset, decision: Some(decision), .. } = update else { continue };
-            if self.committed.delayed.get(*offset).is_some() {
-                count -= usize::from(self.records.get(offset).is_some_and(|record| !record.is_waiting));
+            if self.records.committed().delayed.get(*offset).is_some() {
+                count -= usize::from(self.records.get(*offset).is_some_and(|record| !record.is_waiting()));
             } else if let Decision::Keep(state, _) = decision {
                 count += usize::from(state.lock_id == 0 && matches!(state.phase, RecordPhase::Waiting { .. }));
             } else {
@@ -1860,7 +1587,7 @@ impl Dispatcher {
 
     /// If the record at `offset` was dropped as a duplicate, returns the offset of the original.
     pub(crate) fn original(&self, offset: Offset) -> Option<Offset> {
-        let Ending::Duplicate { distance } = self.committed.ending(offset)? else { return None };
+        let Ending::Duplicate { distance } = self.records.committed().ending(offset)? else { return None };
         offset.get().checked_sub(distance).map(Offset::new).filter(|original| *original < offset)
     }
 
@@ -1869,15 +1596,9 @@ impl Dispatcher {
         self.message_ids.find(hash).filter(|id| id.append_ms >= since_ms).map(|id| id.offset)
     }
 
-    /// Checks whether a record is still unread, and no member or operator has referred to it.
-    pub(crate) fn is_untouched(&self, offset: Offset) -> bool {
-        let has_state = self.records.contains_key(&offset) || self.is_parked(offset);
-        offset >= self.position && !has_state && self.committed.ending(offset).is_none()
-    }
-
     /// Drops a record as a duplicate before the queue reads it. Does nothing unless the record is untouched.
     pub(crate) fn drop_duplicate(&mut self, offset: Offset, original: Offset) {
-        if self.is_untouched(offset) && original < offset && self.seek.is_none() {
+        if self.records.is_untouched(offset) && original < offset && self.seek.is_none() {
             self.track(offset, UnsettledRecord::default());
             self.end(offset, Ending::Duplicate { distance: offset.get() - original.get() });
         }
@@ -1892,7 +1613,7 @@ impl Dispatcher {
         terms: Option<&Terms>,
         may_grow: bool,
     ) -> Changed {
-        let known = self.records.get(&offset);
+        let known = self.records.get(offset);
         if self.seek.is_some()
             || known.is_some_and(|known| known.is_pending || matches!(known.state.phase, RecordPhase::Dead { .. }))
         {
@@ -1903,19 +1624,20 @@ impl Dispatcher {
         if matches!(action, RecordAction::Reset | RecordAction::Redrive) {
             return self.reset(offset, action == RecordAction::Redrive, terms, has_room);
         }
-        if self.is_in_transaction(offset) {
+        if self.records.is_in_transaction(offset) {
             return Changed::Later;
         }
         if phase.is_none() {
-            let is_new = offset >= self.position && self.committed.ending(offset).is_none();
-            let is_unsettled = self.is_parked(offset) || (is_new && terms.is_some_and(|terms| !terms.is_excluded));
+            let is_new = offset >= self.records.position() && self.records.committed().ending(offset).is_none();
+            let is_unsettled =
+                self.records.is_parked(offset) || (is_new && terms.is_some_and(|terms| !terms.is_excluded));
             if !is_unsettled {
                 return Changed::No;
             }
             if !has_room && (is_new || action == RecordAction::DeadLetter) {
                 return Changed::Full;
             }
-            if !self.unpark(offset) {
+            if !self.records.unpark(offset) {
                 self.unread_counts.remove(offset, terms.map_or(0, |terms| terms.value_bytes));
                 self.track(offset, UnsettledRecord::default());
             }
@@ -1923,9 +1645,8 @@ impl Dispatcher {
         match (action, phase) {
             (RecordAction::DeadLetter, Some(RecordPhase::Blocking)) => return Changed::No,
             (_, Some(RecordPhase::Blocking)) => self.end_dead(offset),
-            (RecordAction::Cancel, Some(RecordPhase::Locked { since_ms, is_detached, .. })) => {
-                let phase = RecordPhase::Locked { since_ms, is_cancelled: true, is_detached };
-                self.records.entry(offset).and_modify(|record| record.state.phase = phase);
+            (RecordAction::Cancel, Some(RecordPhase::Locked { .. })) => {
+                self.records.cancel_lock(offset);
                 self.notify(offset, true);
                 self.commit_lock(offset);
             }
@@ -1944,18 +1665,20 @@ impl Dispatcher {
     }
 
     fn has_operator_room(&self) -> bool {
-        self.in_progress() < self.policy.unsettled_max + OPERATOR_ROOM
+        self.records.in_progress() < self.policy.unsettled_max + OPERATOR_ROOM
     }
 
     fn reset(&mut self, offset: Offset, only_dead: bool, terms: Option<&Terms>, has_room: bool) -> Changed {
-        let phase = self.records.get(&offset).map(|record| record.state.phase);
-        let applies = match (phase, self.committed.ending(offset)) {
+        let phase = self.records.get(offset).map(|record| record.state.phase);
+        let applies = match (phase, self.records.committed().ending(offset)) {
             (Some(RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. }), _) => false,
             (Some(RecordPhase::Blocking), _) | (None, Some(Ending::Dead { .. })) => true,
             (Some(_), _) | (None, Some(_)) => !only_dead,
-            (None, None) if self.is_parked(offset) => !only_dead && self.committed.delayed.get(offset).is_some(),
-            (None, None) if offset >= self.position => false,
-            (None, None) if only_dead => offset < self.committed.known_from.max(self.log_start),
+            (None, None) if self.records.is_parked(offset) => {
+                !only_dead && self.records.committed().delayed.get(offset).is_some()
+            }
+            (None, None) if offset >= self.records.position() => false,
+            (None, None) if only_dead => offset < self.records.committed().known_from.max(self.log_start),
             (None, None) => terms.is_none_or(|terms| !terms.is_excluded),
         };
         let order = match terms {
@@ -1965,15 +1688,14 @@ impl Dispatcher {
         };
         match phase {
             None if !has_room => return Changed::Full,
-            None => _ = self.track(offset, UnsettledRecord { order, ..UnsettledRecord::default() }),
-            Some(_) => self.learn_order(offset, order),
+            None => self.track(offset, UnsettledRecord { order, ..UnsettledRecord::default() }),
+            Some(_) => self.records.learn_order(offset, order),
         }
-        let Some(record) = self.records.get_mut(&offset) else { return Changed::No };
-        record.state.order = record.state.order.reset();
+        let Some(order) = self.records.mark_reset(offset) else { return Changed::No };
         // The reset record must wait for its turn if other records with its key are unsettled. This holds even for a
         // blocking dead letter: an operator may have dead-lettered it while another record with the key was in
         // progress.
-        if matches!(phase, None | Some(RecordPhase::Blocking)) && self.keys.is_shared(record.state.order) {
+        if matches!(phase, None | Some(RecordPhase::Blocking)) && self.records.keys().is_shared(order) {
             self.decide(offset, Decision::Block);
         } else {
             self.restart(offset);
@@ -1985,7 +1707,7 @@ impl Dispatcher {
     fn restart(&mut self, offset: Offset) {
         // Assign a fresh lock ID that no member holds, so that late outcomes of earlier deliveries are rejected.
         let state = UnsettledRecord { lock_id: self.locks.next_id(), ..UnsettledRecord::default() };
-        self.clear_losses(offset);
+        self.records.clear_losses(offset);
         self.decide(offset, Decision::Keep(state, None));
     }
 
@@ -1997,23 +1719,16 @@ impl Dispatcher {
 
     /// Queues a revocation for every record that a member holds.
     pub(crate) fn revoke_all(&mut self) {
-        self.records.keys().copied().collect::<Vec<_>>().into_iter().for_each(|offset| self.notify(offset, false));
-    }
-
-    /// Lists the records that must still be copied to the dead-letter topic, ordered by dead-letter number.
-    pub(crate) fn dead(&self) -> impl Iterator<Item = DeadRecord> {
-        self.dead.values().filter_map(|offset| {
-            let UnsettledRecord { phase, attempts, last_failure, .. } = self.records.get(offset)?.state;
-            let RecordPhase::Dead { number, cause } = phase else { return None };
-            Some(DeadRecord { number, offset: *offset, attempts, cause, last_failure })
-        })
+        for (offset, record) in self.records.tracked() {
+            self.locks.notify(*offset, record, false);
+        }
     }
 
     /// Settles the dead records with a number below `end`: they are in the dead-letter topic, or there is none.
     pub(crate) fn settle_dead_letters(&mut self, end: u64) {
-        for offset in self.dead.range(..end).map(|(_, offset)| *offset).collect::<Vec<_>>() {
-            let has_key = self.records.get(&offset).is_some_and(|record| record.state.order.key().is_some());
-            let may_have_key = self.policy.orders_by_key && offset >= self.position;
+        for offset in self.records.dead_offsets().range(..end).map(|(_, offset)| *offset).collect::<Vec<_>>() {
+            let has_key = self.records.get(offset).is_some_and(|record| record.state.order.key().is_some());
+            let may_have_key = self.policy.orders_by_key && offset >= self.records.position();
             if (has_key || may_have_key) && self.policy.blocks_on_dead_letter {
                 self.move_to(offset, RecordPhase::Blocking);
             } else {
@@ -2024,20 +1739,22 @@ impl Dispatcher {
 
     /// Settles the dead records that retention has deleted as missed. Call this when they cannot be copied.
     pub(crate) fn miss_deleted_dead(&mut self) {
-        for offset in self.dead.values().copied().filter(|offset| *offset < self.log_start).collect::<Vec<_>>() {
+        for offset in
+            self.records.dead_offsets().values().copied().filter(|offset| *offset < self.log_start).collect::<Vec<_>>()
+        {
             self.end(offset, Ending::Missed);
         }
     }
 
     fn end_dead(&mut self, offset: Offset) {
-        let last_failure = self.records.get(&offset).and_then(|record| record.state.last_failure);
+        let last_failure = self.records.get(offset).and_then(|record| record.state.last_failure);
         self.end(offset, Ending::Dead { last_failure: last_failure.unwrap_or_default() });
     }
 
     /// Returns the committed producer ID and target partition for dead letters. Returns `None` if there are none yet,
     /// or while a replacement is being committed.
     pub(crate) fn writer(&self) -> Option<DeadLetterWriter> {
-        self.dead_letters.writer(&self.committed)
+        self.dead_letters.writer(self.records.committed())
     }
 
     /// Checks whether [`Dispatcher::set_writer`] must be called before dead letters can be written.
@@ -2053,10 +1770,12 @@ impl Dispatcher {
     /// Forgets the oldest message IDs if the IDs outnumber the unsettled records. Call this when the state's size limit
     /// prevents further reads. Otherwise the IDs alone would stall the queue until they expire.
     pub(crate) fn make_room(&mut self) {
-        let unsettled = self.records.len() + self.committed.delayed.len() + self.committed.blocked.len();
-        if unsettled < self.message_ids.len() && self.available.len() == 0 && self.updates.is_empty() {
+        let unsettled = self.records.tracked().len()
+            + self.records.committed().delayed.len()
+            + self.records.committed().blocked.len();
+        if unsettled < self.message_ids.len() && self.records.available().len() == 0 && self.updates.is_empty() {
             self.message_ids.forget_oldest();
-            self.advance_frontier(self.position, 0);
+            self.advance_frontier(self.records.position(), 0);
         }
     }
 
@@ -2068,22 +1787,22 @@ impl Dispatcher {
         }
         // Expire message IDs by the clock only if the queue has read the whole log, or needs the space. Otherwise an
         // old ID may still be needed to detect a duplicate among the unread records.
-        let may_forget = self.position >= demands.high_watermark || demands.is_full;
+        let may_forget = self.records.position() >= demands.high_watermark || demands.is_full;
         if let Some(time) = now.filter(|_| may_forget) {
             self.message_ids.forget_before(time.before(self.policy.dedup_window));
         }
-        let (endings, results) = (&self.committed.endings, &self.committed.results);
-        let endings_below = if demands.is_full { self.committed.frontier } else { self.log_start };
+        let (endings, results) = (&self.records.committed().endings, &self.records.committed().results);
+        let endings_below = if demands.is_full { self.records.committed().frontier } else { self.log_start };
         if endings.first().is_some_and(|first| first < endings_below) {
             self.forget.endings_below = endings_below;
         }
         if results.value_min().is_some_and(|index| index < demands.results_before.get()) {
             self.forget.results_before = demands.results_before;
         }
-        let next_tracked = self.records.range(self.committed.frontier..).next();
-        let frontier = next_tracked.map_or(self.position, |(offset, _)| self.position.min(*offset));
+        let next_tracked = self.records.tracked().range(self.records.committed().frontier..).next();
+        let frontier = next_tracked.map_or(self.records.position(), |(offset, _)| self.records.position().min(*offset));
         let forgets = self.forget != Forget::default() || self.message_ids.has_forgotten();
-        if forgets || frontier > self.committed.frontier {
+        if forgets || frontier > self.records.committed().frontier {
             self.advance_frontier(frontier, 0);
         }
     }
@@ -2094,23 +1813,22 @@ impl Dispatcher {
     pub(crate) fn evict(&mut self, log_start: Offset) {
         self.log_start = log_start;
         self.miss_below(log_start);
-        let (end, room) =
-            (log_start.max(self.evict_below), EVICTING_MAX.saturating_sub(self.updates.len() + self.dead.len()));
+        let (end, room) = (
+            log_start.max(self.evict_below),
+            EVICTING_MAX.saturating_sub(self.updates.len() + self.records.dead_offsets().len()),
+        );
         if end == Offset::ZERO || self.seek.is_some() {
             return;
         }
-        let tracked = self.records.range(..end).filter(|(_, record)| {
+        let tracked = self.records.tracked().range(..end).filter(|(_, record)| {
             let phase = record.state.phase;
             !record.is_pending
                 && matches!(phase, RecordPhase::Available | RecordPhase::Waiting { .. } | RecordPhase::Blocking)
         });
-        let parked = [&self.committed.delayed, &self.committed.blocked]
-            .into_iter()
-            .flat_map(|parked| parked.iter().map(|(offset, _)| offset).take_while(|offset| *offset < end));
-        let parked = parked.filter(|offset| !self.records.contains_key(offset));
+        let parked = self.records.parked_below(end);
         for offset in tracked.map(|(offset, _)| *offset).chain(parked).take(room).collect::<Vec<_>>() {
-            self.unpark(offset);
-            match self.records.get(&offset).map(|record| record.state.phase) {
+            self.records.unpark(offset);
+            match self.records.get(offset).map(|record| record.state.phase) {
                 Some(RecordPhase::Blocking) => self.end_dead(offset),
                 _ if offset < log_start => self.end(offset, Ending::Missed),
                 _ => self.dead_letter(offset, FailureCause::Retention, None),
@@ -2120,9 +1838,9 @@ impl Dispatcher {
 
     /// Skips the unread records below an offset, and counts them as missed.
     fn miss_below(&mut self, end: Offset) {
-        if self.position < end {
-            let missed = self.unread(end);
-            self.position = end;
+        if self.records.position() < end {
+            let missed = self.records.unread(end);
+            self.records.advance_position(end);
             self.unread_counts.forget(|offsets| offsets.start < end);
             self.forget.endings_below = self.forget.endings_below.max(end);
             self.advance_frontier(end, missed);
@@ -2133,17 +1851,20 @@ impl Dispatcher {
     /// and not below it. A dead record counts as unsettled while it is being copied, or blocks its key. So does
     /// one that waits for the outcome of a transaction.
     pub(crate) fn export(&self, from: Offset, read_offset: Offset, count: usize) -> Vec<v1::SavedRecord> {
-        let mut offsets: Vec<Offset> = self.records.range(from..).map(|(offset, _)| *offset).take(count).collect();
-        for parked in [&self.committed.delayed, &self.committed.blocked] {
+        let mut offsets: Vec<Offset> =
+            self.records.tracked().range(from..).map(|(offset, _)| *offset).take(count).collect();
+        for parked in [&self.records.committed().delayed, &self.records.committed().blocked] {
             offsets.extend(parked.iter_from(from).map(|(offset, _)| offset).take(count));
         }
         offsets.retain(|offset| *offset < read_offset);
         offsets.sort_unstable();
         offsets.dedup();
-        offsets.extend(self.committed.endings.iter_from(from.max(read_offset)).map(|(offset, _)| offset).take(count));
+        offsets.extend(
+            self.records.committed().endings.iter_from(from.max(read_offset)).map(|(offset, _)| offset).take(count),
+        );
         let saved = |offset: Offset| {
-            let state = self.records.get(&offset).map(|record| record.state);
-            let blocked = self.committed.blocked.get(offset).map(RecordOrder::from_bits);
+            let state = self.records.get(offset).map(|record| record.state);
+            let blocked = self.records.committed().blocked.get(offset).map(RecordOrder::from_bits);
             let is_reset = state.map(|state| state.order).or(blocked).is_some_and(RecordOrder::is_reset);
             let state = state.unwrap_or_default();
             let due_ms = match state.phase {
@@ -2173,8 +1894,11 @@ impl Dispatcher {
         if saved.is_settled {
             return self.change(offset, RecordAction::Settle, terms, may_grow);
         }
-        let has_state = self.records.contains_key(&offset) || self.is_parked(offset);
-        if has_state || offset >= self.committed.known_from || self.committed.ending(offset).is_some() {
+        let has_state = self.records.is_tracked(offset) || self.records.is_parked(offset);
+        if has_state
+            || offset >= self.records.committed().known_from
+            || self.records.committed().ending(offset).is_some()
+        {
             return Changed::No;
         }
         let Some(terms) = terms.filter(|_| offset >= self.log_start) else { return Changed::Missing };
@@ -2187,7 +1911,7 @@ impl Dispatcher {
             // As after a reset, no member holds this lock ID. It keeps the record from being parked without its state.
             state.lock_id = self.locks.next_id();
         }
-        let is_blocked = self.keys.is_busy(order);
+        let is_blocked = self.records.keys().is_busy(order);
         self.track(offset, state);
         if is_blocked {
             self.decide(offset, Decision::Block);
@@ -2204,11 +1928,15 @@ impl Dispatcher {
     /// Returns upper bounds on the size of the queue's state, as (encoded bytes, bytes in memory). The encoded size
     /// includes the records that are not committed yet.
     pub(crate) fn bytes(&self) -> (usize, usize) {
-        let (maps, records, ids) = (self.committed.bytes(), self.records.len(), self.message_ids.len());
+        let (maps, records, ids) =
+            (self.records.committed().bytes(), self.records.tracked().len(), self.message_ids.len());
         let encoded = maps + records * RECORD_BYTES.0 + ids * MESSAGE_ID_BYTES.0;
-        let for_limits =
-            self.unread_counts.id_count() * MESSAGE_ID_BYTES.1 + self.sizes.parked().len() * PARKED_SIZE_BYTES;
-        (encoded, for_limits + maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.cache.bytes())
+        let for_limits = self.unread_counts.id_count() * MESSAGE_ID_BYTES.1
+            + self.records.sizes().parked().len() * PARKED_SIZE_BYTES;
+        (
+            encoded,
+            for_limits + maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.records.cache().bytes(),
+        )
     }
 
     /// Returns a record's status, and the index of the log entry that stores its last failure. `terms` is `None` if the
@@ -2222,10 +1950,10 @@ impl Dispatcher {
         let mut status = v1::RecordStatus::default();
         let mut last_failure = None;
         let future_ms = terms.and_then(|terms| terms.deliver_ms).filter(|due_ms| *due_ms > now.ms);
-        let state = if let Some(record) = self.records.get(&offset) {
+        let state = if let Some(record) = self.records.get(offset) {
             (status.attempts, last_failure) = (record.state.attempts, record.state.last_failure);
             status.member_id = record.member_id().map(ToString::to_string);
-            status.blocks = self.keys.blocked(record.state.order);
+            status.blocks = self.records.keys().blocked(record.state.order);
             match record.state.phase {
                 RecordPhase::Locked { since_ms, .. } => status.held_ms = Some(now.ms_since(since_ms)),
                 RecordPhase::Waiting { due_ms } => status.due_ms = Some(due_ms),
@@ -2236,13 +1964,13 @@ impl Dispatcher {
                 | RecordPhase::InTransaction { .. } => {}
             }
             state_of(record)
-        } else if let Some(delay) = self.committed.delayed.get(offset) {
+        } else if let Some(delay) = self.records.committed().delayed.get(offset) {
             status.due_ms = Some(Delay::from_bits(delay).due_ms).filter(|due_ms| *due_ms > now.ms);
             RecordState::Available
-        } else if self.committed.blocked.get(offset).is_some() {
+        } else if self.records.committed().blocked.get(offset).is_some() {
             RecordState::Blocked
         } else {
-            match (self.committed.ending(offset), terms) {
+            match (self.records.committed().ending(offset), terms) {
                 (Some(Ending::Accepted), _) => RecordState::Done,
                 (Some(Ending::Cancelled), _) => RecordState::Cancelled,
                 (Some(Ending::Dead { last_failure: index }), _) => {
@@ -2258,11 +1986,11 @@ impl Dispatcher {
                     status.cause = terms.is_unreadable.then(|| "unreadable".to_owned());
                     RecordState::Skipped
                 }
-                (None, Some(_)) if offset >= self.position => {
+                (None, Some(_)) if offset >= self.records.position() => {
                     status.due_ms = future_ms;
                     RecordState::Available
                 }
-                (None, Some(_)) if offset >= self.committed.known_from => RecordState::Done,
+                (None, Some(_)) if offset >= self.records.committed().known_from => RecordState::Done,
                 (None, _) => RecordState::Forgotten,
             }
         };
@@ -2273,12 +2001,12 @@ impl Dispatcher {
 
     /// Returns the index of the log entry that stores a record's result.
     pub(crate) fn result_entry(&self, offset: Offset) -> Option<RaftIndex> {
-        self.committed.results.get(offset).map(RaftIndex::new)
+        self.records.committed().results.get(offset).map(RaftIndex::new)
     }
 
     /// Checks whether a record is a dead letter that holds back later records with the same key.
     pub(crate) fn is_blocking(&self, offset: Offset) -> bool {
-        self.records.get(&offset).is_some_and(|record| record.state.phase == RecordPhase::Blocking)
+        self.records.get(offset).is_some_and(|record| record.state.phase == RecordPhase::Blocking)
     }
 
     /// Returns the first `count` offsets in `range` whose records may be in one of `states`. A listing then reads only
@@ -2293,7 +2021,7 @@ impl Dispatcher {
         let wants = |any: &[RecordState]| {
             any.iter().any(|state| if states.is_empty() { *state < RecordState::Done } else { states.contains(state) })
         };
-        let tracked = self.records.range(range.start..).filter(|(_, record)| match (member, &record.lease) {
+        let tracked = self.records.tracked().range(range.start..).filter(|(_, record)| match (member, &record.lease) {
             (Some(name), Some(lease)) => *lease.holder.member_id == *name || lease.holder.client_id == name,
             (Some(_), None) => false,
             (None, _) => states.is_empty() || record.is_pending || wants(&[state_of(record)]),
@@ -2304,13 +2032,15 @@ impl Dispatcher {
                 |map: &OffsetMap| map.iter_from(range.start).map(|(offset, _)| offset).take(count).collect::<Vec<_>>();
             let all_from = |from: Offset| (from.max(range.start).get()..range.end.get()).map(Offset::new).take(count);
             if wants(&[RecordState::Available, RecordState::Delayed]) {
-                found.extend(listed(&self.committed.delayed).into_iter().chain(all_from(self.position)));
+                found.extend(
+                    listed(&self.records.committed().delayed).into_iter().chain(all_from(self.records.position())),
+                );
             }
             if wants(&[RecordState::Blocked]) {
-                found.extend(listed(&self.committed.blocked));
+                found.extend(listed(&self.records.committed().blocked));
             }
             if wants(&[RecordState::Dead, RecordState::Cancelled, RecordState::Dropped]) {
-                found.extend(listed(&self.committed.endings));
+                found.extend(listed(&self.records.committed().endings));
             }
             if wants(&[RecordState::Done, RecordState::Skipped, RecordState::Forgotten]) {
                 found.extend(all_from(self.log_start));
@@ -2321,7 +2051,7 @@ impl Dispatcher {
 
     /// Lists the holder and delivery time of each acquired record.
     pub(crate) fn leases(&self) -> impl Iterator<Item = (&Arc<str>, i64)> {
-        self.records.values().filter_map(|record| match record.state.phase {
+        self.records.tracked().values().filter_map(|record| match record.state.phase {
             RecordPhase::Locked { since_ms, .. } => Some((record.member_id()?, since_ms)),
             _ => None,
         })
@@ -2330,14 +2060,15 @@ impl Dispatcher {
     /// Returns the offset of the oldest unsettled record, ignoring delayed ones. If there is none, returns the read
     /// position.
     pub(crate) fn oldest(&self) -> Offset {
-        let tracked = self.records.iter().find(|(_, record)| state_of(record) != RecordState::Delayed);
-        tracked.map_or(self.position, |(offset, _)| self.position.min(*offset))
+        let tracked = self.records.tracked().iter().find(|(_, record)| state_of(record) != RecordState::Delayed);
+        tracked.map_or(self.records.position(), |(offset, _)| self.records.position().min(*offset))
     }
 
     /// Counts the records below `end` by state. Iterates over all tracked records.
     pub(crate) fn describe(&self, end: Offset) -> v1::QueuePartition {
-        let (summary, totals, unread) = (&self.committed, self.committed.totals, self.unread(end));
-        let firsts = [self.records.keys().next().copied(), summary.delayed.first(), summary.blocked.first()];
+        let (summary, totals, unread) =
+            (self.records.committed(), self.records.committed().totals, self.records.unread(end));
+        let firsts = [self.records.tracked().keys().next().copied(), summary.delayed.first(), summary.blocked.first()];
         let mut counts = v1::QueuePartition {
             undelivered: unread,
             unread,
@@ -2349,15 +2080,15 @@ impl Dispatcher {
             duplicates: totals.duplicates,
             missed: totals.missed,
             compacted: totals.compacted,
-            first_unsettled_offset: firsts.into_iter().flatten().fold(self.position, Offset::min).get(),
+            first_unsettled_offset: firsts.into_iter().flatten().fold(self.records.position(), Offset::min).get(),
             end_offset: end.get(),
             state_bytes: (self.bytes().0 - summary.chunk_bytes()) as u64,
-            is_full: self.room() == 0 && self.available.len() == 0 && (unread > 0 || self.has_overdue),
+            is_full: self.room() == 0 && self.records.available().len() == 0 && (unread > 0 || self.has_overdue),
             next_due_ms: self.next_delayed_ms,
             length: self.policy.length_bytes_max.map(|_| self.describe_length()),
             ..v1::QueuePartition::default()
         };
-        for (offset, record) in &self.records {
+        for (offset, record) in self.records.tracked() {
             counts.delayed -= u64::from(summary.delayed.get(*offset).is_some());
             counts.blocked -= u64::from(summary.blocked.get(*offset).is_some());
             match record.state.phase {
@@ -2376,14 +2107,9 @@ impl Dispatcher {
         v1::QueuePartition { dead_letters: totals.dead.saturating_sub(counts.dead), ..counts }
     }
 
-    /// Counts the offsets between the read position and `end`, except those that already have delivery state.
-    fn unread(&self, end: Offset) -> u64 {
-        let listed = [&self.committed.endings, &self.committed.blocked]
-            .into_iter()
-            .flat_map(|map| map.iter_from(self.position).take_while(|(offset, _)| *offset < end));
-        let listed = listed.filter(|(offset, _)| !self.records.contains_key(offset)).count();
-        let tracked = self.records.range(self.position..end.max(self.position)).count();
-        end.get().saturating_sub(self.position.get()).saturating_sub((listed + tracked) as u64)
+    /// Returns the records, for questions about them.
+    pub(crate) const fn records(&self) -> &RecordTable {
+        &self.records
     }
 }
 

@@ -335,7 +335,7 @@ impl QueueTask {
 
     /// Ends the deliveries of a member that has gone without reporting their outcomes.
     fn fail_all(&mut self, holder: &Holder, now: Now) {
-        let held: usize = self.led.values().map(|led| led.dispatcher.held_by(holder).len()).sum();
+        let held: usize = self.led.values().map(|led| led.dispatcher.records().held_by(holder).len()).sum();
         self.led.values_mut().for_each(|led| led.dispatcher.fail_all(holder, held == 1, now));
     }
 

@@ -164,7 +164,8 @@ pub async fn change(
             };
             let outcomes: Vec<_> = left.into_iter().map(apply_one).collect();
             let later = outcomes.iter().find(|(changed, ..)| *changed == Changed::Later);
-            let later = later.map(|(_, offset, ..)| (led.watch(*offset), led.dispatcher.is_in_transaction(*offset)));
+            let later =
+                later.map(|(_, offset, ..)| (led.watch(*offset), led.dispatcher.records().is_in_transaction(*offset)));
             (outcomes, led.commit(), later)
         };
         let (outcomes, committed, later) = queue.visit(apply).await?;
@@ -396,8 +397,8 @@ impl<'a> LedQueue<'a> {
         let Some((hash, append_ms)) = terms.message_id.filter(|_| !terms.is_excluded) else { return Ok(()) };
         let look = move |led: &mut LedPartition| {
             let since_ms = append_ms.saturating_sub(millis(led.reader.policy.dedup_window));
-            let (position, known) = (led.dispatcher.position(), led.dispatcher.first_with_id(hash, since_ms));
-            led.dispatcher.is_untouched(offset).then_some((position, known, since_ms))
+            let (position, known) = (led.dispatcher.records().position(), led.dispatcher.first_with_id(hash, since_ms));
+            led.dispatcher.records().is_untouched(offset).then_some((position, known, since_ms))
         };
         let original = match self.visit(look).await? {
             None => None,

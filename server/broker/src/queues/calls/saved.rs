@@ -24,9 +24,9 @@ pub async fn export(
     let (queue, _) =
         LedQueue::open::<DescribeGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
     let page = move |led: &mut LedPartition| {
-        let read_offset = request.read_offset.map_or(led.dispatcher.position(), Offset::new);
+        let read_offset = request.read_offset.map_or(led.dispatcher.records().position(), Offset::new);
         // A new leader, or a seek back, can put the queue behind. It then cannot tell which of the records below `read_offset` are settled.
-        let is_known = read_offset <= led.dispatcher.position();
+        let is_known = read_offset <= led.dispatcher.records().position();
         let mut records = led.dispatcher.export(Offset::new(request.from_offset), read_offset, PAGE_RECORDS + 1);
         let next_offset = records.get(PAGE_RECORDS).map(|record| record.offset);
         records.truncate(PAGE_RECORDS);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Takeover;
 use super::now::Now;
-use super::tracked::Tracked;
+use super::records::Tracked;
 
 /// How long the leader keeps a record lock only in memory before committing it. If the member settles the record
 /// sooner, the lock is never written to the log.

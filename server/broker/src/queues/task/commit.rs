@@ -90,7 +90,7 @@ impl QueueTask {
     /// Starts to copy the next dead records to the dead-letter topic.
     pub(super) fn copy_dead(&mut self, number: PartitionId) {
         let Some(led) = self.led.get_mut(&number).filter(|led| !led.activity.is_copying) else { return };
-        let dead: Vec<DeadRecord> = led.dispatcher.dead().take(COPIES_MAX).collect();
+        let dead: Vec<DeadRecord> = led.dispatcher.records().dead().take(COPIES_MAX).collect();
         if dead.is_empty() {
             return;
         }

@@ -58,7 +58,8 @@ impl QueueTask {
                         observe_wait(&self.node.plane.metrics, &record, now);
                     }
                     let (partition, lock_id, bytes) = (number.get(), state.lock_id, record.bytes);
-                    let is_suspect = goes_alone || led.dispatcher.is_isolated(Offset::new(record.content.offset));
+                    let is_suspect =
+                        goes_alone || led.dispatcher.records().is_isolated(Offset::new(record.content.offset));
                     let record = Some(record.content);
                     member.deliver(
                         v1::DeliveredRecord {

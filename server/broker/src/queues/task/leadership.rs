@@ -166,7 +166,7 @@ impl QueueTask {
             group: Arc::clone(&open.group),
             epoch,
             generation: self.last_generation,
-            place: ReadPlace::at(dispatcher.position()),
+            place: ReadPlace::at(dispatcher.records().position()),
             dispatcher,
             share: self.node.queues().budget.share(self.identity(number), memory_bytes_max),
             reader: RecordReader {

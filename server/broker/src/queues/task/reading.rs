@@ -26,12 +26,12 @@ impl QueueTask {
         if led.activity.is_reading {
             return;
         }
-        let unloaded = led.dispatcher.unloaded();
+        let unloaded = led.dispatcher.records().unloaded();
         if !unloaded.is_empty() {
             return self.read_in_pool(number, move |reader| reader.read_each(&unloaded).map(Done::Reloaded));
         }
         let (position, end, wanted) =
-            (led.dispatcher.position(), led.end(), led.dispatcher.wanted(!self.members.is_empty()));
+            (led.dispatcher.records().position(), led.end(), led.dispatcher.wanted(!self.members.is_empty()));
         let count = wanted.min(free);
         led.dispatcher.note_reading(count > 0, position < end);
         if free == 0 && position < end {

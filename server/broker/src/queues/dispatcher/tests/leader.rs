@@ -142,13 +142,13 @@ impl Leader {
 
     /// Reads some of the records that the dispatcher wants. Returns `false` if there are none.
     pub(super) fn read(&mut self, records_max: usize) -> bool {
-        let again = self.dispatcher.unloaded();
+        let again = self.dispatcher.records().unloaded();
         if !again.is_empty() {
             let records = again.into_iter().take(records_max).map(|offset| (offset, self.queued(offset.get())));
             self.dispatcher.load(records.collect());
             return true;
         }
-        let from = self.dispatcher.position().get();
+        let from = self.dispatcher.records().position().get();
         let end = self.log_end.min(from + self.dispatcher.wanted(true).min(records_max) as u64);
         if from < end {
             self.dispatcher.admit((from..end).filter_map(|offset| self.queued(offset)).collect(), at(end), self.now);
@@ -280,7 +280,7 @@ impl Leader {
 
     /// Ends the deliveries of a member that did not reconnect.
     pub(super) fn lose(&mut self, member: usize) {
-        let holds_one = self.dispatcher.held_by(&self.members[member]).len() == 1;
+        let holds_one = self.dispatcher.records().held_by(&self.members[member]).len() == 1;
         self.dispatcher.fail_all(&self.members[member], holds_one, self.now);
     }
 
@@ -301,7 +301,7 @@ impl Leader {
     /// Writes all dead letters, and returns them.
     pub(super) fn copy_dead(&mut self) -> Vec<(u64, FailureCause)> {
         self.run();
-        let dead = self.dispatcher.dead().map(|dead| (dead.offset.get(), dead.cause)).collect();
+        let dead = self.dispatcher.records().dead().map(|dead| (dead.offset.get(), dead.cause)).collect();
         self.dispatcher.settle_dead_letters(self.stored().summary.totals.dead);
         self.run();
         dead

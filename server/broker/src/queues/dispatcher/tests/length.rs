@@ -80,7 +80,7 @@ fn a_length_beyond_the_tracked_records_is_exact_through_a_failover() {
     (0..25).for_each(|_| leader.produce("", &[]));
     while !leader.copy_dead().is_empty() {}
     assert_eq!((leader.counts().undelivered, leader.counts().first_unsettled_offset), (100_001, 25));
-    assert_eq!(leader.dispatcher.records.len(), 10);
+    assert_eq!(leader.dispatcher.records().tracked().len(), 10);
 }
 
 #[test]

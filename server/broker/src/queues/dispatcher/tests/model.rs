@@ -310,7 +310,7 @@ impl Model {
 
     /// Writes up to `count` dead letters to a simulated dead-letter topic, which deduplicates them by sequence number.
     pub(super) fn copy_dead(&mut self, count: usize, is_answered: bool) {
-        let letters: Vec<_> = self.leader.dispatcher.dead().take(count).collect();
+        let letters: Vec<_> = self.leader.dispatcher.records().dead().take(count).collect();
         for dead in &letters {
             assert!(place(dead.number) <= self.written, "Q6: a dead letter is missing before {dead:?}");
             assert_eq!(self.deaths.get(place(dead.number)), Some(&(dead.offset.get(), dead.cause)), "Q6");

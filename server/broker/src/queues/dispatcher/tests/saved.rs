@@ -17,7 +17,7 @@ fn an_imported_queue_goes_on_where_the_exported_one_was() {
     ["a", "cancelled", "new"].into_iter().for_each(|key| old.produce(key, &[]));
     old.change(6, RecordAction::Cancel);
     old.commit();
-    let read_offset = old.dispatcher.position();
+    let read_offset = old.dispatcher.records().position();
     let mut saved = old.dispatcher.export(at(0), read_offset, 2);
     saved.extend(old.dispatcher.export(at(saved[1].offset + 1), read_offset, 100));
 

@@ -43,7 +43,7 @@ fn scheduled_records_with_keys_do_not_stop_other_keys() {
     leader.pass(1000);
     assert_eq!((leader.counts().is_full, leader.drain()), (false, vec![31]));
     leader.pass(8000);
-    assert_eq!((leader.drain(), leader.dispatcher.scheduled), (Vec::from_iter(0..31), 0));
+    assert_eq!((leader.drain(), leader.dispatcher.records().scheduled()), (Vec::from_iter(0..31), 0));
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn a_failed_record_is_delivered_after_its_backoff_and_is_dead_after_its_last_att
     leader.settle(last, Outcome::Retry { delay: None, reason: Some("full".into()) });
     let failure = leader.commit().unwrap().0.failures.remove(0);
     assert_eq!((failure.reason, failure.member, failure.previous), (Some("full".into()), Some("a".into()), previous));
-    let dead = leader.dispatcher.dead().next().unwrap();
+    let dead = leader.dispatcher.records().dead().next().unwrap();
     assert_eq!((dead.number, dead.attempts, dead.cause), (0, 4, FailureCause::Retry));
     assert_eq!(dead.last_failure, Some(leader.index));
 }
@@ -241,7 +241,7 @@ fn a_dead_record_stays_until_its_copy_is_written_while_others_proceed() {
     leader.pass(3_600_000);
     assert_eq!(leader.drain(), [2]);
 
-    let numbers = |leader: &Leader| leader.dispatcher.dead().map(|dead| dead.number).collect::<Vec<_>>();
+    let numbers = |leader: &Leader| leader.dispatcher.records().dead().map(|dead| dead.number).collect::<Vec<_>>();
     leader.dispatcher.settle_dead_letters(1);
     assert_eq!(numbers(&leader), [1]);
     leader.fail_over();

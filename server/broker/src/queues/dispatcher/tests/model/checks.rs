@@ -49,7 +49,7 @@ impl Model {
                 "Q3: stale {delivery:?} of {entry:?}"
             );
             self.entries[place(delivery.offset)].was_adopted_unread |=
-                at(delivery.offset) >= self.leader.dispatcher.position();
+                at(delivery.offset) >= self.leader.dispatcher.records().position();
         } else {
             assert_ne!(delivery.lock_id, current, "Q3: a valid lock is refused: {entry:?}");
         }
@@ -68,7 +68,7 @@ impl Model {
             }
             Settled::Already => !is_accept || entry.fate != Fate::Open || self.may_be_skipped(entry),
             Settled::Refused if is_accept && is_latest && entry.fate == Fate::Open => {
-                dispatcher.is_parked(at(entry.offset)) || dispatcher.room() == 0
+                dispatcher.records().is_parked(at(entry.offset)) || dispatcher.room() == 0
             }
             Settled::Refused => !is_latest || entry.fate != Fate::Accepted || matches!(outcome, Outcome::Reject { .. }),
         };
@@ -149,9 +149,9 @@ impl Model {
         let mut bytes = [0; 3];
         self.held(|lock| !lock.is_adopted).iter().for_each(|held| bytes[held.member] += RECORD_BYTES);
         assert_eq!(self.leader.members.each_ref().map(|member| member.bytes()), bytes, "Q9: bytes of the members");
-        let dispatcher = &self.leader.dispatcher;
-        let listed = dispatcher.available.len() + dispatcher.timers.len() + dispatcher.dead.len();
-        assert!(listed <= dispatcher.records.len(), "Q11: lists have entries without a record");
+        let records = self.leader.dispatcher.records();
+
+        assert!(records.indexed() <= records.tracked().len(), "Q11: lists have entries without a record");
     }
 
     /// Checks that every lock that is at least `age` old is committed.
@@ -173,12 +173,13 @@ impl Model {
         let wanted = || open().filter(|entry| !self.may_be_skipped(entry));
         let waiting = counts.undelivered + counts.available + counts.backoff + counts.delayed + counts.blocked;
         assert!((wanted().count()..=open().count()).contains(&place(waiting + counts.acquired)), "Q2: {counts:?}");
-        assert_eq!(self.leader.dispatcher.length, place(waiting - counts.unread), "the length: {counts:?}");
+        assert_eq!(self.leader.dispatcher.records().length(), place(waiting - counts.unread), "the length: {counts:?}");
         let next_due = self.leader.dispatcher.next_due(now);
         assert!(next_due.is_none_or(|due| due > now.instant), "Q8: the task would spin");
         assert_eq!(self.held(|lock| next_due.is_none_or(|due| due > lock.expires)), [], "Q8: locks without a timer");
         let is_paused = self.policy().is_paused || now.instant < self.may_pause_until;
-        if is_paused || deliverable > 0 || self.leader.dispatcher.in_progress() >= self.policy().unsettled_max {
+        if is_paused || deliverable > 0 || self.leader.dispatcher.records().in_progress() >= self.policy().unsettled_max
+        {
             return;
         }
         let phase = |entry: &Entry| stored.unsettled.get(&at(entry.offset)).map(|record| record.phase);
@@ -201,7 +202,7 @@ impl Model {
         let (dispatcher, stored) = (&self.leader.dispatcher, self.leader.stored());
         assert!(stored.unsettled.is_empty() && stored.message_ids.is_empty(), "Q11: {stored:?}");
         assert_eq!(dispatcher.bytes().1, stored.summary.bytes(), "Q11");
-        assert_eq!(format!("{:?}", dispatcher.keys), "Keys({})", "Q11");
+        assert_eq!(format!("{:?}", dispatcher.records().keys()), "Keys({})", "Q11");
     }
 
     pub(super) fn is_pending(&self, entry: &Entry) -> bool {

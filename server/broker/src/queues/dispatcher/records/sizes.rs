@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::{RecordPhase, UnsettledRecord};
 
-use super::tracked::Tracked;
+use super::Tracked;
 
 /// Maximum number of records in one read for their sizes.
 const READ_RECORDS: usize = 1024;
 
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
-    pub(super) bytes: u64,
+pub(crate) struct Sizes {
+    bytes: u64,
     /// The records that count, but whose size is missing from `bytes`.
     unknown: BTreeSet<Offset>,
     /// The blocked records that are not tracked, with their sizes if known. Empty without a limit of bytes.
@@ -31,6 +31,11 @@ pub(super) const fn counts_bytes(state: &UnsettledRecord) -> bool {
 }
 
 impl Sizes {
+    /// Returns the total of the sizes that are known.
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Adds a record to the total, or removes it.
     pub(super) fn set(&mut self, offset: Offset, record: &mut Tracked, counts_bytes: bool) {
         if std::mem::replace(&mut record.counts_bytes, counts_bytes) == counts_bytes {
@@ -59,7 +64,7 @@ impl Sizes {
         }
     }
 
-    pub(super) fn parked(&self) -> impl ExactSizeIterator<Item = (Offset, Option<u32>)> {
+    pub(crate) fn parked(&self) -> impl ExactSizeIterator<Item = (Offset, Option<u32>)> {
         self.blocked.iter().map(|(offset, value_bytes)| (*offset, *value_bytes))
     }
 
@@ -80,7 +85,7 @@ impl Sizes {
     }
 
     /// Lists the next records whose sizes must be read.
-    pub(super) fn unknown(&self) -> impl Iterator<Item = Offset> {
+    pub(crate) fn unknown(&self) -> impl Iterator<Item = Offset> {
         self.unknown.iter().copied().take(READ_RECORDS)
     }
 }

@@ -7,7 +7,7 @@ use tidelog_raft::queues::{KeyHash, OffsetMap, RecordOrder};
 
 /// The keys with unsettled records. All methods ignore records without a key.
 #[derive(Debug, Default)]
-pub(super) struct Keys(BTreeMap<KeyHash, Key>);
+pub(crate) struct Keys(BTreeMap<KeyHash, Key>);
 
 #[derive(Debug)]
 struct Key {
@@ -22,17 +22,17 @@ struct Key {
 
 impl Keys {
     /// Checks whether the key has an unsettled record, in which case a new record with that key must wait.
-    pub(super) fn is_busy(&self, order: RecordOrder) -> bool {
+    pub(crate) fn is_busy(&self, order: RecordOrder) -> bool {
         order.key().is_some_and(|key| self.0.contains_key(&key))
     }
 
     /// Checks whether a key has more than one unsettled record.
-    pub(super) fn is_shared(&self, order: RecordOrder) -> bool {
+    pub(crate) fn is_shared(&self, order: RecordOrder) -> bool {
         order.key().and_then(|key| self.0.get(&key)).is_some_and(|key| key.active + key.blocked > 1)
     }
 
     /// Returns the number of blocked records of a key.
-    pub(super) fn blocked(&self, order: RecordOrder) -> u64 {
+    pub(crate) fn blocked(&self, order: RecordOrder) -> u64 {
         order.key().and_then(|key| self.0.get(&key)).map_or(0, |key| key.blocked)
     }
 
@@ -45,7 +45,10 @@ impl Keys {
     }
 
     pub(super) fn block(&mut self, order: RecordOrder, offset: Offset) {
-        self.change(order, |key| (key.blocked, key.blocked_from) = (key.blocked + 1, key.blocked_from.min(offset)));
+        self.change(order, |key| {
+            key.blocked += 1;
+            key.blocked_from = key.blocked_from.min(offset);
+        });
     }
 
     pub(super) fn unblock(&mut self, order: RecordOrder) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidelog_proto::ids::Offset;
 use tidelog_proto::queue::PRIORITY_MAX;
 
-use super::tracked::Tracked;
+use super::Tracked;
 
 /// One in this many deliveries takes the oldest record regardless of its priority, so that no record starves.
 const OLDEST_EVERY: u64 = 8;
@@ -15,13 +15,13 @@ type Lane = BTreeSet<(u8, i64, Offset)>;
 
 /// The records that are available for delivery, in one sorted set (lane) per priority.
 #[derive(Debug, Default)]
-pub(super) struct AvailableRecords {
+pub(crate) struct AvailableRecords {
     lanes: [Lane; PRIORITY_MAX as usize + 1],
     deliveries: u64,
 }
 
 impl AvailableRecords {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.lanes.iter().map(Lane::len).sum()
     }
 
@@ -35,12 +35,12 @@ impl AvailableRecords {
     }
 
     /// Returns the record to deliver next.
-    pub(super) fn next(&self) -> Option<Offset> {
+    pub(crate) fn next(&self) -> Option<Offset> {
         self.next_lane()?.first().map(|(.., offset)| *offset)
     }
 
     /// Lists the record to deliver next, followed by the other available records of the same priority.
-    pub(super) fn upcoming(&self) -> impl Iterator<Item = Offset> {
+    pub(crate) fn upcoming(&self) -> impl Iterator<Item = Offset> {
         self.next_lane().into_iter().flatten().map(|(.., offset)| *offset)
     }
 

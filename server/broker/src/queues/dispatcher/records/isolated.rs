@@ -16,9 +16,9 @@ use tidelog_proto::ids::Offset;
 #[derive(Debug, Default)]
 pub(super) struct IsolatedRecords {
     /// The one isolated record that is listed as available, or locked.
-    pub(super) current: Option<Offset>,
+    current: Option<Offset>,
     /// The available isolated records that wait for `current`. Empty if there is no current one.
-    pub(super) waiting: BTreeSet<Offset>,
+    waiting: BTreeSet<Offset>,
 }
 
 impl IsolatedRecords {
@@ -27,6 +27,10 @@ impl IsolatedRecords {
         let is_current = *self.current.get_or_insert(offset) == offset;
         self.waiting.extend((!is_current).then_some(offset));
         is_current
+    }
+
+    pub(super) fn contains(&self, offset: Offset) -> bool {
+        self.current == Some(offset) || self.is_waiting(offset)
     }
 
     pub(super) fn is_waiting(&self, offset: Offset) -> bool {

@@ -18,28 +18,28 @@ const IDLE_BYTES_MAX: usize = 64 * 1024;
 const IDLE_CAPACITY: usize = 14;
 
 #[derive(Debug, Default)]
-pub(super) struct RecordCache {
+pub(crate) struct RecordCache {
     records: HashMap<Offset, Box<QueuedRecord>>,
     content_bytes: usize,
     /// Whether records have lost their content, and must not be delivered.
-    pub(super) is_stripped: bool,
+    is_stripped: bool,
 }
 
 impl RecordCache {
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.content_bytes + self.records.len() * size_of::<QueuedRecord>()
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.bytes() >= BYTES_MAX
     }
 
-    pub(super) fn get(&self, offset: Offset) -> Option<&QueuedRecord> {
+    pub(crate) fn get(&self, offset: Offset) -> Option<&QueuedRecord> {
         self.records.get(&offset).map(Box::as_ref)
     }
 
     /// Caches a record, unless the cache is full.
-    pub(super) fn offer(&mut self, record: QueuedRecord) {
+    pub(crate) fn offer(&mut self, record: QueuedRecord) {
         if !self.is_full() {
             self.content_bytes += record.bytes;
             let replaced = self.records.insert(Offset::new(record.content.offset), Box::new(record));
@@ -56,19 +56,29 @@ impl RecordCache {
         Some(record)
     }
 
+    /// Frees large content while the queue has no members, and has it reloaded for the first member.
+    pub(crate) fn note_members(&mut self, has_members: bool) {
+        if !has_members {
+            self.strip_content();
+        } else if self.is_stripped {
+            self.clear();
+        }
+    }
+
     /// Keeps only the terms of the records, unless they are small.
-    pub(super) fn strip_content(&mut self) {
+    fn strip_content(&mut self) {
         if self.content_bytes > IDLE_BYTES_MAX {
             self.records.values_mut().for_each(|record| {
                 record.content = v1::Record { offset: record.content.offset, ..Default::default() };
                 record.bytes = 0;
             });
-            (self.content_bytes, self.is_stripped) = (0, true);
+            self.content_bytes = 0;
+            self.is_stripped = true;
         }
     }
 
     /// Lets no time to live start after `now_ms`, except by a delay.
-    pub(super) fn start_lifetimes_by(&mut self, now_ms: i64) {
+    pub(crate) fn start_lifetimes_by(&mut self, now_ms: i64) {
         #[expect(clippy::iter_over_hash_type, reason = "the order has no effect")]
         for record in self.records.values_mut() {
             let latest_ms = now_ms.max(record.terms.deliver_ms.unwrap_or(now_ms));
@@ -85,7 +95,7 @@ impl RecordCache {
         kept.into_iter().for_each(|record| self.offer(*record));
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 }
