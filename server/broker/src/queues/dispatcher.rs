@@ -6,7 +6,7 @@
 //! requests for that record must wait and be retried. If a commit fails, the dispatcher is discarded instead of rolled
 //! back.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex};
 use tidelog_proto::queue::PRIORITY_MAX;
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{
-    DeadLetterWriter, Delay, Ending, Failure, FailureCause, Forget, MessageId, OffsetMap, QueueChange, QueueNumber,
-    QueueState, QueueSummary, RecordOrder, RecordPhase, RecordRun, Seek, TaskResult, UnsettledRecord,
+    DeadLetterWriter, Delay, Ending, Failure, FailureCause, MessageId, OffsetMap, QueueChange, QueueNumber, QueueState,
+    QueueSummary, RecordOrder, RecordPhase, Seek, UnsettledRecord,
 };
 use tidelog_raft::transactions::Outcome as TransactionOutcome;
 use tidelog_raft::{ConfirmedTime, Periods, RunningTime};
@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use crate::queues::record::{Lifetime, QueuedRecord, Terms, delay_max, millis};
 use crate::removal::Removal;
 
+mod changes;
 mod dead_letters;
 mod holder;
 mod locks;
@@ -38,10 +39,11 @@ mod records;
 mod retries;
 #[cfg(test)]
 mod tests;
-mod tracked;
 mod transactions;
 mod unread;
 
+pub(crate) use changes::Ticket;
+use changes::{Decision, PendingChanges};
 use dead_letters::DeadLetters;
 pub(crate) use holder::Holder;
 pub(crate) use locks::Notice;
@@ -53,8 +55,6 @@ pub(crate) use now::Now;
 pub(crate) use records::DeadRecord;
 use records::{LockTimer, RecordTable, Timeout, Tracked};
 use retries::{Backoff, FailedAttempt};
-pub(crate) use tracked::Ticket;
-use tracked::{Decision, Update};
 use transactions::{EndedTransaction, Transactions};
 use unread::UnreadCounts;
 
@@ -92,25 +92,11 @@ pub(crate) struct Dispatcher {
     /// memory.
     has_overdue: bool,
     expiry: Expiry,
-    /// The records that an operator has settled, until that is committed.
-    discarded: BTreeSet<Offset>,
     transactions: Transactions,
 
     locks: Locks,
 
-    /// The updates of the replicated state that are not committed yet, oldest first.
-    updates: VecDeque<Update>,
-    /// The ticket (sequence number) of the last update that was committed.
-    done: Ticket,
-    /// The change that is being committed, if any: how many entries of `updates` it covers, and when it was proposed.
-    in_flight: Option<(usize, Instant)>,
-    /// The highest frontier that a `Update::Frontier` has requested. Below the frontier, a record counts as settled unless
-    /// the replicated state lists it.
-    requested_frontier: Offset,
-    /// The offset to seek to, if a seek was requested. It is proposed once everything in `updates` is committed.
-    seek: Option<Offset>,
-    /// The old outcomes, results and message IDs that the next commit removes from the replicated state.
-    forget: Forget,
+    changes: PendingChanges,
 
     dead_letters: DeadLetters,
     log_start: Offset,
@@ -131,10 +117,6 @@ const WOKEN_WHEN_FULL: usize = 64;
 /// The dispatcher stops reading the log while this many updates are uncommitted, which bounds its memory.
 const UPDATES_MAX: usize = 4096;
 
-/// The dispatcher commits its read position at the latest after this many offsets. That commit lists every unsettled
-/// record in between, so this limit bounds its size.
-const FRONTIER_LAG_MAX: u64 = 16_384;
-
 /// Why a record cannot be delivered now.
 enum Obstacle {
     Dead(FailureCause, Option<Arc<str>>),
@@ -145,9 +127,6 @@ enum Obstacle {
     Disputed,
     NotDue(i64),
 }
-
-/// How long a commit may take before deliveries stop. A leader that cannot commit may have been replaced.
-const COMMIT_OVERDUE: Duration = Duration::from_millis(500);
 
 /// The outcome of a delivery, as reported by the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,14 +164,6 @@ pub(crate) enum Settled {
     /// The lock is not valid.
     Refused,
 }
-
-/// Pending updates are batched into one log entry until its estimated size reaches this limit.
-const CHANGE_BYTES_MAX: usize = 256 * 1024;
-
-/// Limits on how many final record outcomes (endings) and task results the state keeps. When a limit is exceeded, the
-/// oldest tenth is removed.
-const ENDINGS_MAX: usize = 100_000;
-const RESULTS_MAX: usize = 1_000_000;
 
 /// How long a new leader waits for a member to ask for records, before it applies times to live and `length_max`.
 const MEMBERS_AWAITED: Duration = Duration::from_secs(5);
@@ -314,15 +285,9 @@ impl Dispatcher {
             woken: Ticket::default(),
             has_overdue: false,
             expiry: Expiry::default(),
-            discarded: BTreeSet::new(),
             transactions: Transactions::default(),
             locks: Locks::new(&takeover, state, now),
-            updates: VecDeque::new(),
-            done: Ticket::default(),
-            in_flight: None,
-            requested_frontier: summary.frontier,
-            seek: None,
-            forget: Forget::default(),
+            changes: PendingChanges::new(summary.frontier),
             dead_letters: DeadLetters::new(summary),
             log_start: Offset::ZERO,
             evict_below: Offset::ZERO,
@@ -380,7 +345,7 @@ impl Dispatcher {
         let timer = self.records.next_timer();
         let lock = self.locks.oldest_uncommitted().map(|lock| lock.commit_due());
         let delayed = self.next_delayed_ms.filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
-        let commit = self.commit_due().filter(|due| *due > now.instant);
+        let commit = self.changes.commit_due().filter(|due| *due > now.instant);
         [timer, lock, self.locks.paused_until(), delayed, commit, self.next_expiry(now)].into_iter().flatten().min()
     }
 
@@ -414,11 +379,7 @@ impl Dispatcher {
     /// uncommitted decision.
     fn decide(&mut self, offset: Offset, decision: Decision) {
         if self.records.begin_decision(offset, &decision) {
-            self.updates.push_back(Update::Record {
-                offset,
-                is_read: offset < self.records.position(),
-                decision: Some(decision),
-            });
+            self.changes.push_decision(offset, decision, self.records.position());
         }
     }
 
@@ -449,13 +410,13 @@ impl Dispatcher {
         let reads_ahead = self.policy.has_priority || self.policy.limits_length() || is_short;
         // Overdue records are older than unread ones, and go first. A queue with a maximum length must read to count.
         let yields = self.has_overdue && (!self.policy.limits_length() || self.records.available().len() < READ_AHEAD);
-        let is_busy = self.updates.len() >= UPDATES_MAX || yields || self.seek.is_some();
+        let is_busy = self.changes.len() >= UPDATES_MAX || yields || self.changes.has_seek();
         if is_busy || self.policy.is_restoring || !(reads_ahead || self.records.available().len() == 0) {
             return 0;
         }
         // The queue may have to pass many delayed, blocked or filtered records before it finds a deliverable one. Use
         // large reads then, even without members.
-        let is_scanning = !self.updates.is_empty() || self.policy.filter.is_some();
+        let is_scanning = !self.changes.is_empty() || self.policy.filter.is_some();
         let batch = if has_members || is_scanning { READ_RECORDS } else { READ_AHEAD };
         // If enough records are available, wait until there is room for many more. Even a read of one record decodes a
         // whole batch.
@@ -500,11 +461,7 @@ impl Dispatcher {
         }
         self.unread_counts.advance(self.records.position());
         blocking.into_iter().for_each(|offset| self.enter(offset, now));
-        if self.records.position().get() - self.requested_frontier.max(self.records.committed().frontier).get()
-            >= FRONTIER_LAG_MAX
-        {
-            self.advance_frontier(self.records.position(), 0);
-        }
+        self.changes.follow_position(&self.records);
         skipped
     }
 
@@ -538,13 +495,6 @@ impl Dispatcher {
             self.enter(offset, now);
             self.records.cache_mut().offer(record);
         }
-    }
-
-    /// Queues an update that advances the frontier. Below the frontier, a record counts as settled unless the
-    /// replicated state lists it.
-    fn advance_frontier(&mut self, frontier: Offset, missed: u64) {
-        self.requested_frontier = self.requested_frontier.max(frontier);
-        self.updates.push_back(Update::Frontier { frontier, missed });
     }
 
     /// Frees the cached content of all records except the next one, whose expiry the dispatcher watches.
@@ -596,7 +546,7 @@ impl Dispatcher {
     /// limit.
     pub(crate) fn wake(&mut self, now: Now, may_grow: bool) {
         self.may_grow = may_grow;
-        if self.done < self.woken || self.seek.is_some() {
+        if !self.changes.is_committed(self.woken) || self.changes.has_seek() {
             return;
         }
         self.has_overdue = self.next_delayed_ms.is_some_and(|due_ms| due_ms <= now.ms);
@@ -824,7 +774,7 @@ impl Dispatcher {
 
     /// Schedules a record's lock to be committed.
     fn commit_lock(&mut self, offset: Offset) {
-        self.updates.push_back(Update::Record { offset, is_read: offset < self.records.position(), decision: None });
+        self.changes.push_lock(offset, self.records.position());
     }
 
     /// Schedules the uncommitted locks to be committed, oldest first, until one is not due.
@@ -841,13 +791,8 @@ impl Dispatcher {
 
     /// Checks whether deliveries pause for a moment, for a change of leader or for a commit.
     pub(crate) fn is_interrupted(&self, now: Now) -> bool {
-        let is_overdue = self.commit_due().is_some_and(|due| due <= now.instant);
-        self.locks.paused_until().is_some() || self.seek.is_some() || is_overdue
-    }
-
-    /// Returns when the commit in flight interrupts deliveries.
-    fn commit_due(&self) -> Option<Instant> {
-        self.in_flight.map(|(_, since)| since + COMMIT_OVERDUE)
+        let is_overdue = self.changes.commit_due().is_some_and(|due| due <= now.instant);
+        self.locks.paused_until().is_some() || self.changes.has_seek() || is_overdue
     }
 
     fn is_paused(&self, now: Now) -> bool {
@@ -997,7 +942,7 @@ impl Dispatcher {
         match record.state.phase {
             RecordPhase::InTransaction { producer_id: other, .. } if other == producer_id => Settled::Already,
             // A pending seek is about to revoke the lock.
-            RecordPhase::Locked { since_ms, is_cancelled, .. } if self.seek.is_none() => {
+            RecordPhase::Locked { since_ms, is_cancelled, .. } if !self.changes.has_seek() => {
                 self.records.clear_losses(offset);
                 self.transactions.add(producer_id, offset);
                 self.move_to(offset, RecordPhase::InTransaction { producer_id, is_cancelled });
@@ -1042,29 +987,30 @@ impl Dispatcher {
     ///
     /// Any commit proves both, because a change applies to one version only.
     pub(crate) fn fence(&mut self, stored_version: u64) {
-        if self.updates.is_empty()
-            && (self.done == Ticket::default() || self.records.committed().version != stored_version)
+        if self.changes.is_empty()
+            && (!self.changes.has_committed() || self.records.committed().version != stored_version)
         {
-            self.advance_frontier(Offset::ZERO, 0);
+            self.changes.force_commit();
         }
     }
 
     /// Returns a ticket that covers all decisions made so far. Pass it to `is_committed` to learn when they are
     /// durable.
     pub(crate) fn ticket(&self) -> Ticket {
-        Ticket(self.done.0 + self.updates.len() as u64)
+        self.changes.ticket()
     }
 
     /// Checks whether all decisions up to a ticket are committed.
     pub(crate) fn is_committed(&self, ticket: Ticket) -> bool {
-        ticket <= self.done
+        self.changes.is_committed(ticket)
     }
 
     /// Returns the next change to commit, if there is one. Returns `None` while the previous change is in flight.
     pub(crate) fn next_change(&mut self, now: Now) -> Option<QueueChange> {
-        if self.in_flight.is_some() || (self.updates.is_empty() && self.seek.is_none()) {
+        if !self.changes.can_propose() {
             return None;
         }
+
         let QueueSummary { version, frontier, .. } = *self.records.committed();
         let mut change = QueueChange {
             queue: self.takeover.queue,
@@ -1075,29 +1021,18 @@ impl Dispatcher {
             dead_letter_writer: self.dead_letters.new_writer(),
             ..QueueChange::default()
         };
-        if let Some(offset) = self.seek.filter(|_| self.updates.is_empty()) {
-            self.in_flight = Some((0, now.instant));
-            return Some(QueueChange {
-                frontier: offset,
-                seek: Some(Seek { offset, last_lock: self.locks.last_id() }),
-                ..change
-            });
-        }
-        let taken = self.collect_updates(&mut change);
-        change.message_ids = self.message_ids.within(frontier..change.frontier);
-        change.forget = self.take_forget(taken == self.updates.len());
-        self.in_flight = Some((taken, now.instant));
+        self.changes.propose(&mut change, &self.records, &mut self.message_ids, self.locks.last_id(), now.instant);
         Some(change)
     }
 
     /// Commits where a queue without state starts, so that the next leader does not choose a later offset.
     pub(crate) fn commit_start(&mut self) {
-        self.advance_frontier(self.records.committed().frontier, 0);
+        self.changes.advance_frontier(self.records.committed().frontier, 0);
     }
 
     /// Checks whether the change in flight is a seek. After its commit, a new dispatcher must replace this one.
     pub(crate) fn is_seeking(&self) -> bool {
-        matches!(self.in_flight, Some((0, _)))
+        self.changes.is_seeking()
     }
 
     /// Applies the in-flight change, now committed at log index `index`. `summary` is the state after that entry. Calls
@@ -1109,160 +1044,34 @@ impl Dispatcher {
         now: Now,
         mut decided: impl FnMut(Offset),
     ) {
-        let Some((taken, _)) = self.in_flight.take() else { return };
+        let Some(updates) = self.changes.finish_commit() else { return };
         self.next_delayed_ms = next_delayed_ms(&summary);
         self.dead_letters.note_commit(&summary);
         self.records.set_committed(summary);
-        self.done.0 += taken as u64;
-        let mut keys = Vec::new();
-        for _ in 0..taken {
-            let Some(Update::Record { offset, decision: Some(decision), .. }) = self.updates.pop_front() else {
-                continue;
-            };
+
+        let mut freed_keys = Vec::new();
+        for _ in 0..updates {
+            let Some((offset, decision)) = self.changes.pop_committed() else { continue };
             decided(offset);
-            self.discarded.remove(&offset);
             if let Decision::Keep(state, failure) = decision {
                 let last_failure = failure.map(|_| index).or(state.last_failure);
                 self.records.set_state(offset, UnsettledRecord { last_failure, ..state });
                 self.enter(offset, now);
             } else if let Some(order) = self.records.untrack(offset, &decision, &self.policy) {
-                keys.extend(order.key().map(|_| order));
+                freed_keys.extend(order.key().map(|_| order));
             }
         }
-        keys.into_iter().for_each(|order| self.unblock(order, now));
-        if self.updates.is_empty() {
-            self.updates.shrink_to(1024);
-        }
-    }
 
-    /// Adds the oldest pending updates to `change`, up to its size limit. Returns how many it added.
-    fn collect_updates(&self, change: &mut QueueChange) -> usize {
-        let (mut unsettled, mut settled, mut untracked) = (BTreeMap::new(), Vec::new(), Vec::new());
-        let (mut taken, mut bytes) = (0, 0);
-        while let Some(update) = self.updates.get(taken).filter(|_| bytes < CHANGE_BYTES_MAX) {
-            taken += 1;
-            let (offset, is_read, decision) = match update {
-                Update::Record { offset, is_read, decision } => (*offset, *is_read, decision),
-                Update::Frontier { frontier, missed } => {
-                    (change.frontier, change.missed) = (change.frontier.max(*frontier), *missed);
-                    break;
-                }
-            };
-            bytes += 16;
-            if is_read {
-                change.frontier = change.frontier.max(offset.next());
-            }
-            let current = || self.records.get(offset).map_or_default(|record| record.state);
-            match decision {
-                None => {
-                    if let state @ UnsettledRecord { phase: RecordPhase::Locked { .. }, .. } = current() {
-                        unsettled.insert(offset, state);
-                    }
-                }
-                Some(Decision::Keep(state, failure)) => {
-                    unsettled.insert(offset, UnsettledRecord { order: current().order, ..*state });
-                    change.failures.extend(failure.as_deref().cloned());
-                    bytes += if failure.is_some() { 256 } else { 0 };
-                }
-                Some(Decision::End(ending, result)) => {
-                    change.accepted += u64::from(*ending == Ending::Accepted);
-                    change.results.extend(result.clone().map(|value| TaskResult { offset, value }));
-                    bytes += result.as_ref().map_or(0, Bytes::len);
-                    match ending {
-                        Ending::Accepted if is_read => settled.push(offset),
-                        _ => change.endings.insert(offset, ending.bits()),
-                    }
-                }
-                Some(Decision::Delay(due_ms)) => {
-                    change
-                        .delayed
-                        .insert(offset, Delay { due_ms: *due_ms, priority: current().order.priority() }.bits());
-                }
-                Some(Decision::Block) => change.blocked.insert(offset, current().order.bits()),
-            }
-            if !matches!(decision, None | Some(Decision::Keep(..))) {
-                unsettled.remove(&offset);
-                untracked.push(offset);
-            }
+        for order in freed_keys {
+            self.unblock(order, now);
         }
-        untracked.sort_unstable();
-        // A record below the frontier counts as settled unless the replicated state lists it. So the change must list
-        // every unsettled record between the old frontier and the new one.
-        for (offset, record) in self.records.tracked().range(self.records.committed().frontier..change.frontier) {
-            // A record with an ending, or a parked one, stays so until its own update is committed.
-            let is_listed = || self.records.committed().ending(*offset).is_some() || self.records.is_parked(*offset);
-            if untracked.binary_search(offset).is_err() && !is_listed() {
-                unsettled.entry(*offset).or_insert_with(|| record.state);
-            }
-        }
-        settled.sort_unstable();
-        change.settled = settled.into_iter().collect();
-        change.unsettled = RecordRun::group(unsettled);
-        change.failures.sort_by_key(|failure| failure.offset);
-        taken
-    }
-
-    /// Returns which old outcomes, results and message IDs the next change removes from the replicated state.
-    fn take_forget(&mut self, has_all_updates: bool) -> Option<Forget> {
-        let excess = |map: &OffsetMap, max: usize| {
-            let first_kept = map.len().checked_sub(max).and_then(|over| map.iter().nth(over + max / 10));
-            first_kept.map_or(Offset::ZERO, |(offset, _)| offset)
-        };
-        let mut forget = std::mem::take(&mut self.forget);
-        forget.endings_below = forget.endings_below.max(excess(&self.records.committed().endings, ENDINGS_MAX));
-        forget.results_below = forget.results_below.max(excess(&self.records.committed().results, RESULTS_MAX));
-        // Remove expired message IDs only if this change includes all pending decisions, because one of them may drop a
-        // duplicate. If the ID were removed and that decision lost, the next leader would deliver the duplicate.
-        if has_all_updates {
-            forget.ids_below = self.message_ids.remove_forgotten();
-        }
-        (forget != Forget::default()).then_some(forget)
+        self.changes.shrink();
     }
 
     /// Calls `count` for the records that the change in flight removes. Call it once that is committed, and before
     /// [`Dispatcher::committed`].
-    pub(crate) fn count_removals(&self, has_dead_letter_topic: bool, mut count: impl FnMut(Removal, u64)) {
-        let Some((taken, _)) = self.in_flight else { return };
-        if let Some(target) = self.seek.filter(|_| self.is_seeking()) {
-            let listed = self.records.tracked().range(..target).count() + self.records.parked_below(target).count();
-            return count(Removal::JobDiscarded, listed as u64 + self.records.unread(target));
-        }
-        for update in self.updates.iter().take(taken) {
-            match update {
-                Update::Frontier { missed, .. } => count(Removal::JobMissed, *missed),
-                Update::Record { offset, decision: Some(decision), .. } => {
-                    if let Some(removal) = self.removal(*offset, decision, has_dead_letter_topic) {
-                        count(removal, 1);
-                    }
-                }
-                Update::Record { decision: None, .. } => {}
-            }
-        }
-    }
-
-    fn removal(&self, offset: Offset, decision: &Decision, has_dead_letter_topic: bool) -> Option<Removal> {
-        match decision {
-            Decision::End(ending, _) => match ending {
-                Ending::Accepted => self.discarded.contains(&offset).then_some(Removal::JobDiscarded),
-                Ending::Dead { .. } => (!has_dead_letter_topic).then_some(Removal::DeadLetterDropped),
-                Ending::Cancelled => Some(Removal::JobCancelled),
-                Ending::Expired => Some(Removal::JobExpired),
-                Ending::Duplicate { .. } => Some(Removal::JobDuplicate),
-                Ending::Missed => Some(Removal::JobMissed),
-                Ending::Compacted => Some(Removal::JobCompacted),
-            },
-            Decision::Keep(UnsettledRecord { phase: RecordPhase::Dead { cause, .. }, .. }, _) => Some(match cause {
-                FailureCause::Expired => Removal::JobExpired,
-                FailureCause::Overflow => Removal::JobOverflow,
-                FailureCause::Rejected => Removal::JobRejected,
-                FailureCause::Retention => Removal::JobEvicted,
-                FailureCause::InvalidHeader | FailureCause::Undecodable => Removal::JobInvalid,
-                FailureCause::Retry | FailureCause::Timeout | FailureCause::MemberLost | FailureCause::Aborted => {
-                    Removal::JobFailed
-                }
-            }),
-            Decision::Keep(..) | Decision::Delay(_) | Decision::Block => None,
-        }
+    pub(crate) fn count_removals(&self, has_dead_letter_topic: bool, count: impl FnMut(Removal, u64)) {
+        self.changes.count_removals(&self.records, has_dead_letter_topic, count);
     }
 
     /// Continues with the time that the partition has lost before this dispatcher.
@@ -1431,7 +1240,7 @@ impl Dispatcher {
     pub(crate) fn drop_overflow(&mut self, now: Now) {
         if !self.policy.limits_length()
             || !self.policy.drops_overflow
-            || self.seek.is_some()
+            || self.changes.has_seek()
             || self.protects_mirrored()
         {
             return;
@@ -1449,7 +1258,7 @@ impl Dispatcher {
         if self.unread_counts.records > 0 && self.may_grow && self.wanted(true) > 0 {
             return;
         }
-        let room = EVICTING_MAX.saturating_sub(self.updates.len() + self.records.dead_offsets().len());
+        let room = EVICTING_MAX.saturating_sub(self.changes.len() + self.records.dead_offsets().len());
         let oldest = if excess > 0 { self.oldest_waiting(excess.min(room)) } else { self.oldest_bytes(room) };
         for offset in oldest {
             // The oldest record goes first, so wait for the commit of its decision.
@@ -1564,10 +1373,9 @@ impl Dispatcher {
     /// Counts the records that only wait for their delivery time, or for the commit that begins or ends this wait.
     fn not_due(&self) -> usize {
         let mut count = self.records.committed().delayed.len() + self.records.scheduled();
-        for update in &self.updates {
-            let Update::Record { offset, decision: Some(decision), .. } = update else { continue };
-            if self.records.committed().delayed.get(*offset).is_some() {
-                count -= usize::from(self.records.get(*offset).is_some_and(|record| !record.is_waiting()));
+        for (offset, decision) in self.changes.decisions() {
+            if self.records.committed().delayed.get(offset).is_some() {
+                count -= usize::from(self.records.get(offset).is_some_and(|record| !record.is_waiting()));
             } else if let Decision::Keep(state, _) = decision {
                 count += usize::from(state.lock_id == 0 && matches!(state.phase, RecordPhase::Waiting { .. }));
             } else {
@@ -1598,7 +1406,7 @@ impl Dispatcher {
 
     /// Drops a record as a duplicate before the queue reads it. Does nothing unless the record is untouched.
     pub(crate) fn drop_duplicate(&mut self, offset: Offset, original: Offset) {
-        if self.records.is_untouched(offset) && original < offset && self.seek.is_none() {
+        if self.records.is_untouched(offset) && original < offset && !self.changes.has_seek() {
             self.track(offset, UnsettledRecord::default());
             self.end(offset, Ending::Duplicate { distance: offset.get() - original.get() });
         }
@@ -1614,7 +1422,7 @@ impl Dispatcher {
         may_grow: bool,
     ) -> Changed {
         let known = self.records.get(offset);
-        if self.seek.is_some()
+        if self.changes.has_seek()
             || known.is_some_and(|known| known.is_pending || matches!(known.state.phase, RecordPhase::Dead { .. }))
         {
             return Changed::Later;
@@ -1657,7 +1465,7 @@ impl Dispatcher {
             }
             _ => {
                 self.notify(offset, false);
-                self.discarded.insert(offset);
+                self.changes.note_discarded(offset);
                 self.end(offset, Ending::Accepted);
             }
         }
@@ -1714,7 +1522,7 @@ impl Dispatcher {
     /// Requests a seek, which runs once all earlier decisions are committed. Returns `false` if a seek to another
     /// offset is pending, or a record waits for the outcome of a transaction.
     pub(crate) fn seek(&mut self, offset: Offset) -> bool {
-        !self.has_transactions() && *self.seek.get_or_insert(offset) == offset
+        !self.has_transactions() && self.changes.request_seek(offset)
     }
 
     /// Queues a revocation for every record that a member holds.
@@ -1764,7 +1572,7 @@ impl Dispatcher {
 
     pub(crate) fn set_writer(&mut self, writer: DeadLetterWriter) {
         self.dead_letters.replace_writer(writer);
-        self.advance_frontier(Offset::ZERO, 0);
+        self.changes.force_commit();
     }
 
     /// Forgets the oldest message IDs if the IDs outnumber the unsettled records. Call this when the state's size limit
@@ -1773,9 +1581,9 @@ impl Dispatcher {
         let unsettled = self.records.tracked().len()
             + self.records.committed().delayed.len()
             + self.records.committed().blocked.len();
-        if unsettled < self.message_ids.len() && self.records.available().len() == 0 && self.updates.is_empty() {
+        if unsettled < self.message_ids.len() && self.records.available().len() == 0 && self.changes.is_empty() {
             self.message_ids.forget_oldest();
-            self.advance_frontier(self.records.position(), 0);
+            self.changes.advance_frontier(self.records.position(), 0);
         }
     }
 
@@ -1791,19 +1599,16 @@ impl Dispatcher {
         if let Some(time) = now.filter(|_| may_forget) {
             self.message_ids.forget_before(time.before(self.policy.dedup_window));
         }
-        let (endings, results) = (&self.records.committed().endings, &self.records.committed().results);
-        let endings_below = if demands.is_full { self.records.committed().frontier } else { self.log_start };
-        if endings.first().is_some_and(|first| first < endings_below) {
-            self.forget.endings_below = endings_below;
-        }
-        if results.value_min().is_some_and(|index| index < demands.results_before.get()) {
-            self.forget.results_before = demands.results_before;
-        }
+
+        let committed = self.records.committed();
+        let endings_below = if demands.is_full { committed.frontier } else { self.log_start };
+        let forgets_history = self.changes.forget_history(committed, endings_below, demands.results_before);
+
         let next_tracked = self.records.tracked().range(self.records.committed().frontier..).next();
         let frontier = next_tracked.map_or(self.records.position(), |(offset, _)| self.records.position().min(*offset));
-        let forgets = self.forget != Forget::default() || self.message_ids.has_forgotten();
+        let forgets = forgets_history || self.message_ids.has_forgotten();
         if forgets || frontier > self.records.committed().frontier {
-            self.advance_frontier(frontier, 0);
+            self.changes.advance_frontier(frontier, 0);
         }
     }
 
@@ -1815,9 +1620,9 @@ impl Dispatcher {
         self.miss_below(log_start);
         let (end, room) = (
             log_start.max(self.evict_below),
-            EVICTING_MAX.saturating_sub(self.updates.len() + self.records.dead_offsets().len()),
+            EVICTING_MAX.saturating_sub(self.changes.len() + self.records.dead_offsets().len()),
         );
-        if end == Offset::ZERO || self.seek.is_some() {
+        if end == Offset::ZERO || self.changes.has_seek() {
             return;
         }
         let tracked = self.records.tracked().range(..end).filter(|(_, record)| {
@@ -1842,8 +1647,7 @@ impl Dispatcher {
             let missed = self.records.unread(end);
             self.records.advance_position(end);
             self.unread_counts.forget(|offsets| offsets.start < end);
-            self.forget.endings_below = self.forget.endings_below.max(end);
-            self.advance_frontier(end, missed);
+            self.changes.skip_to(end, missed);
         }
     }
 
@@ -1888,7 +1692,7 @@ impl Dispatcher {
         now: Now,
     ) -> Changed {
         let offset = Offset::new(saved.offset);
-        if self.seek.is_some() {
+        if self.changes.has_seek() {
             return Changed::Full;
         }
         if saved.is_settled {

@@ -16,10 +16,10 @@ use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{Delay, FailureCause, QueueSummary, RecordOrder, RecordPhase, UnsettledRecord};
 use tokio::time::Instant;
 
+use super::changes::Decision;
 use super::holder::{Holder, Lease};
 use super::locks::{ADOPTION_PAUSE, UncommittedLock};
 use super::now::Now;
-use super::tracked::Decision;
 use crate::queues::record::{QueuedRecord, Terms};
 
 mod available;

@@ -14,7 +14,7 @@ impl Model {
         if self.outcomes.contains_key(&producer) {
             return;
         }
-        let is_seeking = self.leader.dispatcher.seek.is_some();
+        let is_seeking = self.leader.dispatcher.changes.has_seek();
         if is_seeking {
             // Even a refused accept adopts its lock.
             self.renew(delivery);
