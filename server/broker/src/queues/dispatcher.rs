@@ -21,20 +21,22 @@ use tidelog_raft::queues::{
     QueueSummary, RecordOrder, RecordPhase, Seek, UnsettledRecord,
 };
 use tidelog_raft::transactions::Outcome as TransactionOutcome;
-use tidelog_raft::{ConfirmedTime, Periods, RunningTime};
+use tidelog_raft::{ConfirmedTime, RunningTime};
 use tokio::time::Instant;
 
-use crate::queues::record::{Lifetime, QueuedRecord, Terms, delay_max, millis};
+use crate::queues::record::{QueuedRecord, Terms, delay_max, millis};
 use crate::removal::Removal;
 
 mod changes;
 mod dead_letters;
+mod expiry;
 mod holder;
 mod locks;
 mod lost_time;
 mod message_ids;
 mod mirrored;
 mod now;
+mod obstacle;
 mod records;
 mod retries;
 #[cfg(test)]
@@ -45,6 +47,7 @@ mod unread;
 pub(crate) use changes::Ticket;
 use changes::{Decision, PendingChanges};
 use dead_letters::DeadLetters;
+use expiry::{CONFIRMATION_INTERVAL, DISPUTE_INTERVAL, Expiry, TimeJump};
 pub(crate) use holder::Holder;
 pub(crate) use locks::Notice;
 use locks::{Locks, UncommittedLock};
@@ -52,6 +55,7 @@ pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 use mirrored::MirroredRecords;
 pub(crate) use now::Now;
+use obstacle::{Candidate, Obstacle};
 pub(crate) use records::DeadRecord;
 use records::{LockTimer, RecordTable, Timeout, Tracked};
 use retries::{Backoff, FailedAttempt};
@@ -117,17 +121,6 @@ const WOKEN_WHEN_FULL: usize = 64;
 /// The dispatcher stops reading the log while this many updates are uncommitted, which bounds its memory.
 const UPDATES_MAX: usize = 4096;
 
-/// Why a record cannot be delivered now.
-enum Obstacle {
-    Dead(FailureCause, Option<Arc<str>>),
-    Expired(ConfirmedTime),
-    /// The record seems to be too late or too far ahead, but no majority confirms the time.
-    Unconfirmed,
-    /// The record's deadline lies in time that was just lost, so a wrong clock may have passed it.
-    Disputed,
-    NotDue(i64),
-}
-
 /// The outcome of a delivery, as reported by the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
@@ -163,55 +156,6 @@ pub(crate) enum Settled {
     Already,
     /// The lock is not valid.
     Refused,
-}
-
-/// How long a new leader waits for a member to ask for records, before it applies times to live and `length_max`.
-const MEMBERS_AWAITED: Duration = Duration::from_secs(5);
-
-/// How long the failure of a leader may go unnoticed. A new leader gives up to this much time again to each record
-/// that may have been alive at the failure.
-const FAILURE_UNNOTICED: Duration = Duration::from_secs(3);
-
-/// How long members may take to work off what has piled up during an interruption, before `length_max` applies.
-const CATCH_UP: Duration = Duration::from_secs(5);
-
-/// Replaces [`MEMBERS_AWAITED`] and [`CATCH_UP`] while the leadership is unstable.
-const UNSTABLE_WAIT: Duration = Duration::from_millis(500);
-
-/// How often a decision that needs a confirmed time is tried again.
-const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How often a record is checked whose deadline lies in time that was just lost.
-const DISPUTE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// If the cluster's time and the monotonic clock part by more than this, the timers are set again.
-const DRIFT_MAX_MS: i64 = 2000;
-
-/// What a dispatcher knows about the reasons for which its records have waited.
-#[derive(Debug, Default)]
-struct Expiry {
-    lost: LostTime,
-    /// Whether the queue has members on this broker.
-    has_members: bool,
-    /// Since when some member has had room for a record, without a break.
-    wanted_since: Option<Instant>,
-    /// The end of [`CATCH_UP`]. It stays until the queue is within its length again, so it is granted only once.
-    catch_up_until: Option<Instant>,
-    /// When the newest records have become readable. Later records have not done so any earlier.
-    arrived: Option<Instant>,
-    /// Whether the dispatcher reads records as soon as they are readable.
-    is_following: bool,
-    /// From when this broker missed the previous leader until it succeeded that one.
-    outage: Option<Range<Instant>>,
-    members_awaited_until: Option<Instant>,
-    /// The time that the whole cluster has lost; `None` until the time is confirmed.
-    cluster: Option<RunningTime>,
-    /// The append time of the partition's last entry. It is in the future after the time has gone back.
-    last_append_ms: i64,
-    /// Whether the queue has a topic for dead letters.
-    has_dead_letter_topic: bool,
-    /// The time of the last [`Dispatcher::note_time`].
-    last_now: Option<Now>,
 }
 
 /// Eviction pauses while this many updates and dead letters, taken together, are waiting to be written.
@@ -346,12 +290,22 @@ impl Dispatcher {
         let lock = self.locks.oldest_uncommitted().map(|lock| lock.commit_due());
         let delayed = self.next_delayed_ms.filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
         let commit = self.changes.commit_due().filter(|due| *due > now.instant);
-        [timer, lock, self.locks.paused_until(), delayed, commit, self.next_expiry(now)].into_iter().flatten().min()
+        [
+            timer,
+            lock,
+            self.locks.paused_until(),
+            delayed,
+            commit,
+            self.expiry.next_due(&self.records, &self.policy, now),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
     fn track(&mut self, offset: Offset, state: UnsettledRecord) {
-        self.records.track(offset, state, self.expiry.arrived);
+        self.records.track(offset, state, self.expiry.arrived());
     }
 
     /// Unblocks the oldest record waiting for a key, unless another record with that key is still in progress. This
@@ -440,9 +394,7 @@ impl Dispatcher {
     pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
         let (from, mut skipped) = (self.records.position(), 0);
         self.records.advance_position(next_offset);
-        if self.expiry.is_following {
-            self.expiry.arrived = Some(now.instant);
-        }
+        self.expiry.note_read(now.instant);
         if self.policy.limits_length() {
             self.mirrored.note(&records);
         }
@@ -483,13 +435,13 @@ impl Dispatcher {
 
         let is_blocked = self.records.keys().is_busy(order);
         let state = UnsettledRecord { order, ..UnsettledRecord::default() };
-        self.records.track_read(offset, state, &record.terms, self.expiry.arrived);
+        self.records.track_read(offset, state, &record.terms, self.expiry.arrived());
 
         if let Some(original) = original {
             self.end(offset, Ending::Duplicate { distance: offset.get().saturating_sub(original.get()) });
         } else if is_blocked {
             self.decide(offset, Decision::Block);
-        } else if let Some(obstacle) = self.obstacle(offset, &state, &record.terms, now) {
+        } else if let Some(obstacle) = self.obstacle(&Candidate { offset, state: &state, terms: &record.terms }, now) {
             self.hold_back(offset, obstacle, now);
         } else {
             self.enter(offset, now);
@@ -504,7 +456,7 @@ impl Dispatcher {
 
     /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
     pub(crate) fn note_members(&mut self, has_members: bool) {
-        self.expiry.has_members = has_members;
+        self.expiry.note_members(has_members);
         self.records.cache_mut().note_members(has_members);
     }
 
@@ -534,8 +486,9 @@ impl Dispatcher {
     fn next_deliverable(&mut self, now: Now) -> Option<Offset> {
         loop {
             let offset = self.records.available().next()?;
-            match self.obstacle(offset, &self.records.get(offset)?.state, &self.records.cache().get(offset)?.terms, now)
-            {
+            let state = &self.records.get(offset)?.state;
+            let terms = &self.records.cache().get(offset)?.terms;
+            match self.obstacle(&Candidate { offset, state, terms }, now) {
                 Some(obstacle) => self.hold_back(offset, obstacle, now),
                 None => return Some(offset),
             }
@@ -573,36 +526,32 @@ impl Dispatcher {
         self.woken = self.ticket();
     }
 
-    fn obstacle(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
-        let is_reset = state.order.is_reset();
-        match &terms.defect {
-            Some((FailureCause::InvalidHeader, _)) if is_reset => {}
-            Some((cause, reason)) => return Some(Obstacle::Dead(*cause, Some(Arc::clone(reason)))),
-            None => {}
-        }
-        // `attempts_max` may have been lowered since the record last failed, so check it again.
-        if retries::is_exhausted(state.attempts, &self.policy) {
-            return Some(Obstacle::Dead(FailureCause::Retry, None));
-        }
-        if is_reset {
-            return None;
-        }
-        if let Some(obstacle) = self.check_expiry(offset, state, terms, now) {
+    /// Returns why a record cannot be delivered now.
+    fn obstacle(&self, record: &Candidate<'_>, now: Now) -> Option<Obstacle> {
+        if let Some(obstacle) = record.defect(&self.policy) {
             return Some(obstacle);
         }
-        if offset < self.evict_below {
+        if record.state.order.is_reset() {
+            return None;
+        }
+        if let Some(obstacle) = self.expiry.obstacle(record, &self.records, &self.policy, now) {
+            return Some(obstacle);
+        }
+        if record.offset < self.evict_below {
             return Some(Obstacle::Dead(FailureCause::Retention, None));
         }
-        let due_ms = terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
+        let due_ms = record.terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
         // A step back of the time must not make delays too long.
-        if due_ms - now.ms.max(self.expiry.last_append_ms) > millis(delay_max(self.retention, &self.policy)) {
+        if due_ms - now.ms.max(self.expiry.last_append_ms()) > millis(delay_max(self.retention, &self.policy)) {
             if now.confirmed.is_none() {
                 return Some(Obstacle::Unconfirmed);
             }
             let reason = "the delay is longer than retention_ms plus retention_hold_ms, or than 10 years";
             return Some(Obstacle::Dead(FailureCause::Retention, Some(reason.into())));
         }
-        Some(Obstacle::NotDue(due_ms.min(self.expires_ms(offset, state, terms, now).unwrap_or(due_ms))))
+        Some(Obstacle::NotDue(
+            due_ms.min(self.expiry.expires_ms(record, &self.records, &self.policy, now).unwrap_or(due_ms)),
+        ))
     }
 
     fn hold_back(&mut self, offset: Offset, obstacle: Obstacle, now: Now) {
@@ -1076,48 +1025,41 @@ impl Dispatcher {
 
     /// Continues with the time that the partition has lost before this dispatcher.
     pub(crate) fn inherit_lost_time(&mut self, lost: LostTime) {
-        self.expiry.lost = lost;
+        self.expiry.inherit_lost_time(lost);
     }
 
     /// Adds a period in which this broker did not run, or the partition had no majority or could not be read.
     pub(crate) fn note_outage(&mut self, period: Range<Instant>) {
-        self.expiry.lost.add(period);
+        self.expiry.note_outage(period);
     }
 
     /// Returns the lost time for the next dispatcher.
     pub(crate) fn lost_time(&self) -> LostTime {
-        self.expiry.lost.clone()
+        self.expiry.lost_time().clone()
     }
 
     /// Gives the members of the previous leader time to reach this one.
     pub(crate) fn await_members(&mut self, now: Now) {
-        let waits = &mut self.expiry;
-        waits.outage = Some(waits.lost.note_takeover(now.instant)..now.instant);
-        let has_had_demand = std::mem::take(&mut waits.lost.has_had_demand);
-        let wait = if waits.lost.is_unstable(now.instant) && !has_had_demand { UNSTABLE_WAIT } else { MEMBERS_AWAITED };
-        waits.members_awaited_until = Some(now.instant + wait);
+        self.expiry.await_members(now.instant);
     }
 
     /// Notes the time that the cluster has lost, and the append time of the partition's last entry.
     pub(crate) fn note_cluster_time(&mut self, cluster: Option<RunningTime>, last_append_ms: i64) {
-        self.expiry.cluster = cluster;
-        self.expiry.last_append_ms = last_append_ms;
+        self.expiry.note_cluster_time(cluster, last_append_ms);
     }
 
     /// Notes whether the queue has a topic for dead letters. Without one, it drops expired records.
     pub(crate) fn note_dead_letter_topic(&mut self, has_dead_letter_topic: bool) {
-        self.expiry.has_dead_letter_topic = has_dead_letter_topic;
+        self.expiry.note_dead_letter_topic(has_dead_letter_topic);
     }
 
     /// Notes the time, and follows a jump.
     pub(crate) fn note_time(&mut self, now: Now) {
-        let Some(last) = self.expiry.last_now.replace(now) else { return };
-        if now.ms < last.ms {
+        match self.expiry.note_time(now) {
             // The cached records were read by a clock that was ahead.
-            self.records.cache_mut().start_lifetimes_by(now.ms);
-        }
-        if now.ms_at(last.instant).saturating_sub(last.ms) > DRIFT_MAX_MS {
-            self.records.advance_timers(now);
+            Some(TimeJump::Back) => self.records.cache_mut().start_lifetimes_by(now.ms),
+            Some(TimeJump::Forward) => self.records.advance_timers(now),
+            None => {}
         }
     }
 
@@ -1125,62 +1067,15 @@ impl Dispatcher {
     pub(crate) fn note_demand(&mut self, is_wanted: bool, now: Now) {
         let is_wanted = is_wanted && !self.policy.is_paused;
         // A member without room may only be waiting for the commit of its settlements.
-        let is_attended = is_wanted || self.expiry.has_members && !self.policy.is_paused;
+        let is_attended = is_wanted || self.expiry.has_members() && !self.policy.is_paused;
         let is_interrupted = self.locks.paused_until().is_some() || is_attended && self.is_interrupted(now);
-        let waits = &mut self.expiry;
-        waits.wanted_since = is_wanted.then(|| waits.wanted_since.unwrap_or(now.instant));
-        waits.members_awaited_until.take_if(|until| is_wanted || *until <= now.instant);
-        let is_lost = is_interrupted || waits.members_awaited_until.is_some();
-        if is_wanted && !is_lost && waits.lost.is_ongoing() && self.policy.limits_length() {
-            let wait = if waits.lost.is_unstable(now.instant) { UNSTABLE_WAIT } else { CATCH_UP };
-            waits.catch_up_until.get_or_insert(now.instant + wait);
-        }
-        waits.lost.has_had_demand |= is_wanted;
-        waits.lost.note(is_lost, now.instant);
+
+        self.expiry.note_demand(is_wanted, is_interrupted, &self.policy, now.instant);
     }
 
     /// Notes whether the dispatcher is ready to read, and whether the log has records that it has not read.
     pub(crate) fn note_reading(&mut self, is_ready: bool, has_unread: bool) {
-        self.expiry.is_following = is_ready && (self.expiry.is_following || !has_unread);
-    }
-
-    /// Returns the obstacle for a record whose time is over, or seems so.
-    fn check_expiry(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<Obstacle> {
-        let is_over = |ms| self.expires_ms(offset, state, terms, Now { ms, ..now }).is_some_and(|end_ms| end_ms <= ms);
-        if let Some(time) = now.confirmed.filter(|time| is_over(time.ms())) {
-            let is_by_ttl = self.end_of_lifetime(offset, state, terms, now).is_some_and(|end_ms| end_ms <= time.ms());
-            let is_disputed = !is_by_ttl && terms.deadline_ms.is_some_and(|ms| self.is_disputed(ms, time.ms()));
-            return Some(if is_disputed { Obstacle::Disputed } else { Obstacle::Expired(time) });
-        }
-        let may_be_late = now.confirmed.is_none() && terms.deadline_ms.is_some_and(|ms| ms <= now.ms);
-        (may_be_late || terms.deliver_ms > Some(now.ms) && is_over(now.ms)).then_some(Obstacle::Unconfirmed)
-    }
-
-    /// Returns when a record expires, unless it never does, its time to live stands still, or queues are frozen.
-    fn expires_ms(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
-        let ends_ms = terms.deadline_ms.into_iter().chain(self.end_of_lifetime(offset, state, terms, now));
-        ends_ms.min().filter(|_| !self.policy.is_frozen)
-    }
-
-    fn end_of_lifetime(&self, offset: Offset, state: &UnsettledRecord, terms: &Terms, now: Now) -> Option<i64> {
-        let lifetime = terms.lifetime.filter(|_| !self.expiry.lost.is_ongoing())?;
-        let end_ms = self.end_of(lifetime, self.records.get(offset).and_then(|record| record.arrived), now);
-        // If a member has been waiting since before that end, only the queue has kept the record from it.
-        let is_owed = self.expiry.wanted_since.is_some_and(|since| now.ms_at(since) < end_ms)
-            && state.attempts == 0
-            && state.releases == 0
-            && terms.deliver_ms < Some(end_ms)
-            && self.records.committed().blocked.get(offset).is_none();
-        (!is_owed).then_some(end_ms)
-    }
-
-    /// Returns the lost time of the cluster, if it matters because expired records are dropped.
-    fn cluster_time(&self) -> Option<&RunningTime> {
-        self.expiry.cluster.as_ref().filter(|_| self.policy.drops_expired || !self.expiry.has_dead_letter_topic)
-    }
-
-    fn is_disputed(&self, deadline_ms: i64, now_ms: i64) -> bool {
-        self.cluster_time().is_some_and(|time| time.disputed(now_ms).any(|lost| lost.contains(&deadline_ms)))
+        self.expiry.note_reading(is_ready, has_unread);
     }
 
     /// Drops or dead-letters a record that has expired by the given time.
@@ -1190,31 +1085,6 @@ impl Dispatcher {
         } else {
             self.dead_letter(offset, FailureCause::Expired, None);
         }
-    }
-
-    /// Returns when the next record expires, or a wait for members ends.
-    fn next_expiry(&self, now: Now) -> Option<Instant> {
-        let expires_ms = self.records.available().next().and_then(|offset| {
-            let state = self.records.get(offset).map(|record| &record.state).filter(|it| !it.order.is_reset())?;
-            self.expires_ms(offset, state, &self.records.cache().get(offset)?.terms, now)
-        });
-        let expiry =
-            expires_ms.map(|ms| if ms > now.ms { now.wake_at(ms) } else { now.instant + CONFIRMATION_INTERVAL });
-        let ends = [expiry, self.expiry.members_awaited_until, self.expiry.catch_up_until];
-        ends.into_iter().flatten().filter(|end| *end > now.instant).min()
-    }
-
-    fn end_of(&self, Lifetime { from_ms, ttl }: Lifetime, arrived: Option<Instant>, now: Now) -> i64 {
-        let after = |from_ms: i64, span: Duration| {
-            let of_cluster = self.cluster_time().into_iter().flat_map(|time| time.lost_between(from_ms, now.ms));
-            let lost: Periods = self.expiry.lost.ending_after(from_ms, now).chain(of_cluster).collect();
-            lost.after(from_ms, span)
-        };
-        let own_end_ms = after(arrived.map_or(from_ms, |arrived| from_ms.max(now.ms_at(arrived))), ttl);
-        // An outage revives no record that had expired before it.
-        let was_alive = |outage: &&Range<Instant>| own_end_ms > now.ms_at(outage.start) - millis(FAILURE_UNNOTICED);
-        let outage = self.expiry.outage.as_ref().filter(was_alive);
-        outage.map_or(own_end_ms, |outage| after(now.ms_at(outage.end), ttl.min(FAILURE_UNNOTICED)).max(own_end_ms))
     }
 
     /// Returns the log end offset from which the partition refuses records, if the queue makes it do so. Unread records
@@ -1245,13 +1115,12 @@ impl Dispatcher {
         {
             return;
         }
-        let is_delivering = self.expiry.wanted_since.is_some() && self.records.available().len() > 0;
-        if is_delivering || self.expiry.lost.is_ongoing() || self.expiry.catch_up_until > Some(now.instant) {
+        if self.expiry.excuses_backlog(&self.records, now.instant) {
             return;
         }
         let excess = self.excess();
         if excess == 0 && !self.has_excess_bytes() {
-            self.expiry.catch_up_until = None;
+            self.expiry.end_catch_up();
             return;
         }
         // A counted record may have expired or been settled since, which shows when it is read.
@@ -1719,7 +1588,7 @@ impl Dispatcher {
         self.track(offset, state);
         if is_blocked {
             self.decide(offset, Decision::Block);
-        } else if let Some(obstacle) = self.obstacle(offset, &state, terms, now)
+        } else if let Some(obstacle) = self.obstacle(&Candidate { offset, state: &state, terms }, now)
             && !matches!(obstacle, Obstacle::Unconfirmed)
         {
             self.hold_back(offset, obstacle, now);

@@ -29,7 +29,7 @@ pub(crate) struct LostTime {
     /// The length of the series that ends with `last_takeover`.
     takeovers: u32,
     /// Whether a member has asked for records since `last_takeover`.
-    pub(super) has_had_demand: bool,
+    has_had_demand: bool,
 }
 
 impl LostTime {
@@ -69,6 +69,15 @@ impl LostTime {
         let is_series = self.last_takeover.replace(now).is_some_and(|last| now <= last + SERIES_GAP_MAX);
         self.takeovers = if is_series { self.takeovers.saturating_add(1) } else { 1 };
         *self.since.get_or_insert(now)
+    }
+
+    pub(super) const fn note_demand(&mut self, is_wanted: bool) {
+        self.has_had_demand |= is_wanted;
+    }
+
+    /// Returns whether a member has asked for records since the last call.
+    pub(super) fn take_demand(&mut self) -> bool {
+        std::mem::take(&mut self.has_had_demand)
     }
 
     /// Checks whether leaders change so often that their full waits would follow each other without a break.
