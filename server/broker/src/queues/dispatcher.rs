@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_proto::api::v1::{self, RecordAction, RecordState};
 use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex};
-use tidelog_proto::queue::PRIORITY_MAX;
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{
     DeadLetterWriter, Delay, Ending, Failure, FailureCause, MessageId, OffsetMap, QueueChange, QueueNumber, QueueState,
@@ -27,6 +26,7 @@ use tokio::time::Instant;
 use crate::queues::record::{QueuedRecord, Terms, delay_max, millis};
 use crate::removal::Removal;
 
+mod admission;
 mod changes;
 mod dead_letters;
 mod expiry;
@@ -44,6 +44,7 @@ mod tests;
 mod transactions;
 mod unread;
 
+use admission::Admission;
 pub(crate) use changes::Ticket;
 use changes::{Decision, PendingChanges};
 use dead_letters::DeadLetters;
@@ -85,16 +86,8 @@ pub(crate) struct Dispatcher {
     records: RecordTable,
     unread_counts: UnreadCounts,
     mirrored: MirroredRecords,
-    /// False while the size limit of the state keeps the queue from reading.
-    may_grow: bool,
+    admission: Admission,
     message_ids: MessageIds,
-    /// When the earliest record in `committed.delayed` becomes due.
-    next_delayed_ms: Option<i64>,
-    /// The ticket of the last update that woke delayed records. No more records are woken until it is committed.
-    woken: Ticket,
-    /// Whether some delayed records are due but not available yet. The dispatcher loads only a limited number into
-    /// memory.
-    has_overdue: bool,
     expiry: Expiry,
     transactions: Transactions,
 
@@ -107,19 +100,6 @@ pub(crate) struct Dispatcher {
     /// Retention is waiting to delete the records below this offset. The unsettled ones must be dead-lettered first.
     evict_below: Offset,
 }
-
-/// A queue keeps reading the log until this many records are available for delivery. It does so without members too, so
-/// that its counts by state are exact up to this backlog.
-const READ_AHEAD: usize = 1024;
-
-/// Maximum number of records per read.
-const READ_RECORDS: usize = 4096;
-
-/// How many delayed records may become available although the queue's state is at its size limit.
-const WOKEN_WHEN_FULL: usize = 64;
-
-/// The dispatcher stops reading the log while this many updates are uncommitted, which bounds its memory.
-const UPDATES_MAX: usize = 4096;
 
 /// The outcome of a delivery, as reported by the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,9 +140,6 @@ pub(crate) enum Settled {
 
 /// Eviction pauses while this many updates and dead letters, taken together, are waiting to be written.
 const EVICTING_MAX: usize = 1024;
-
-/// How many records operators may add beyond `unsettled_max`, so that they can still repair a full queue.
-const OPERATOR_ROOM: usize = 2_000;
 
 /// The result of an action on a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -223,11 +200,8 @@ impl Dispatcher {
             records: RecordTable::new(summary.clone()),
             unread_counts: UnreadCounts::default(),
             mirrored: MirroredRecords::default(),
-            may_grow: true,
+            admission: Admission::new(summary),
             message_ids: state.message_ids.iter().copied().collect(),
-            next_delayed_ms: next_delayed_ms(summary),
-            woken: Ticket::default(),
-            has_overdue: false,
             expiry: Expiry::default(),
             transactions: Transactions::default(),
             locks: Locks::new(&takeover, state, now),
@@ -288,7 +262,7 @@ impl Dispatcher {
     pub(crate) fn next_due(&self, now: Now) -> Option<Instant> {
         let timer = self.records.next_timer();
         let lock = self.locks.oldest_uncommitted().map(|lock| lock.commit_due());
-        let delayed = self.next_delayed_ms.filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
+        let delayed = self.admission.next_delayed_ms().filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
         let commit = self.changes.commit_due().filter(|due| *due > now.instant);
         [
             timer,
@@ -360,32 +334,7 @@ impl Dispatcher {
     /// Returns how many new records the dispatcher wants to read from the log. Returns 0 if enough records are
     /// available, or if a limit is reached.
     pub(crate) fn wanted(&self, has_members: bool) -> usize {
-        let is_short = self.records.available().len() < READ_AHEAD && !self.records.cache().is_full();
-        let reads_ahead = self.policy.has_priority || self.policy.limits_length() || is_short;
-        // Overdue records are older than unread ones, and go first. A queue with a maximum length must read to count.
-        let yields = self.has_overdue && (!self.policy.limits_length() || self.records.available().len() < READ_AHEAD);
-        let is_busy = self.changes.len() >= UPDATES_MAX || yields || self.changes.has_seek();
-        if is_busy || self.policy.is_restoring || !(reads_ahead || self.records.available().len() == 0) {
-            return 0;
-        }
-        // The queue may have to pass many delayed, blocked or filtered records before it finds a deliverable one. Use
-        // large reads then, even without members.
-        let is_scanning = !self.changes.is_empty() || self.policy.filter.is_some();
-        let batch = if has_members || is_scanning { READ_RECORDS } else { READ_AHEAD };
-        // If enough records are available, wait until there is room for many more. Even a read of one record decodes a
-        // whole batch.
-        let room_min = if self.records.available().len() < READ_AHEAD { 0 } else { READ_AHEAD / 4 };
-        // Unread entries in `records` do not count against the limit. Otherwise they could prevent their own read from
-        // the log.
-        let read =
-            self.records.in_progress().saturating_sub(self.records.tracked().range(self.records.position()..).count());
-        let room = self.policy.unsettled_max.saturating_sub(read);
-        if room < room_min { 0 } else { batch.min(room) }
-    }
-
-    /// Returns how many more records the dispatcher can hold before it reaches `unsettled_max`.
-    fn room(&self) -> usize {
-        self.policy.unsettled_max.saturating_sub(self.records.in_progress())
+        self.admission.wanted(&self.records, &self.changes, &self.policy, has_members)
     }
 
     /// Adds the records that were read from [`RecordTable::position`] up to `next_offset`. Gaps in the offsets, such as
@@ -498,32 +447,14 @@ impl Dispatcher {
     /// Makes delayed records available once they are due. `may_grow` is false if the queue's state has reached its size
     /// limit.
     pub(crate) fn wake(&mut self, now: Now, may_grow: bool) {
-        self.may_grow = may_grow;
-        if !self.changes.is_committed(self.woken) || self.changes.has_seek() {
-            return;
-        }
-        self.has_overdue = self.next_delayed_ms.is_some_and(|due_ms| due_ms <= now.ms);
-        // Wake a few records even if the queue's state is at its size limit, because only deliveries can shrink the
-        // state.
-        let room = if may_grow {
-            self.room()
-        } else {
-            WOKEN_WHEN_FULL.saturating_sub(self.records.in_progress()).min(self.room())
-        };
-        let is_short = self.policy.has_priority || self.records.available().len() < READ_AHEAD;
-        if !self.has_overdue || !is_short || room == 0 {
-            return;
-        }
-        let count = room.min(READ_AHEAD);
-        let due =
-            self.records.committed().delayed.smallest(Delay { due_ms: now.ms, priority: PRIORITY_MAX }.bits(), count);
-        self.has_overdue = due.len() == count;
+        let Some(due) = self.admission.due(&self.records, &self.changes, &self.policy, may_grow, now) else { return };
+
         for offset in due {
             if self.records.unpark(offset) {
                 self.move_to(offset, RecordPhase::Available);
             }
         }
-        self.woken = self.ticket();
+        self.admission.note_woken(self.changes.ticket());
     }
 
     /// Returns why a record cannot be delivered now.
@@ -994,7 +925,7 @@ impl Dispatcher {
         mut decided: impl FnMut(Offset),
     ) {
         let Some(updates) = self.changes.finish_commit() else { return };
-        self.next_delayed_ms = next_delayed_ms(&summary);
+        self.admission.note_commit(&summary);
         self.dead_letters.note_commit(&summary);
         self.records.set_committed(summary);
 
@@ -1124,7 +1055,7 @@ impl Dispatcher {
             return;
         }
         // A counted record may have expired or been settled since, which shows when it is read.
-        if self.unread_counts.records > 0 && self.may_grow && self.wanted(true) > 0 {
+        if self.unread_counts.records > 0 && self.admission.can_read(&self.records, &self.changes, &self.policy) {
             return;
         }
         let room = EVICTING_MAX.saturating_sub(self.changes.len() + self.records.dead_offsets().len());
@@ -1296,7 +1227,7 @@ impl Dispatcher {
         {
             return Changed::Later;
         }
-        let has_room = may_grow && self.has_operator_room();
+        let has_room = may_grow && admission::has_operator_room(&self.records, &self.policy);
         let phase = known.map(|known| known.state.phase);
         if matches!(action, RecordAction::Reset | RecordAction::Redrive) {
             return self.reset(offset, action == RecordAction::Redrive, terms, has_room);
@@ -1339,10 +1270,6 @@ impl Dispatcher {
             }
         }
         Changed::Yes
-    }
-
-    fn has_operator_room(&self) -> bool {
-        self.records.in_progress() < self.policy.unsettled_max + OPERATOR_ROOM
     }
 
     fn reset(&mut self, offset: Offset, only_dead: bool, terms: Option<&Terms>, has_room: bool) -> Changed {
@@ -1575,7 +1502,7 @@ impl Dispatcher {
             return Changed::No;
         }
         let Some(terms) = terms.filter(|_| offset >= self.log_start) else { return Changed::Missing };
-        if !may_grow || !self.has_operator_room() {
+        if !may_grow || !admission::has_operator_room(&self.records, &self.policy) {
             return Changed::Full;
         }
         let order = if saved.is_reset { terms.order.reset() } else { terms.order };
@@ -1756,8 +1683,8 @@ impl Dispatcher {
             first_unsettled_offset: firsts.into_iter().flatten().fold(self.records.position(), Offset::min).get(),
             end_offset: end.get(),
             state_bytes: (self.bytes().0 - summary.chunk_bytes()) as u64,
-            is_full: self.room() == 0 && self.records.available().len() == 0 && (unread > 0 || self.has_overdue),
-            next_due_ms: self.next_delayed_ms,
+            is_full: self.admission.is_full(&self.records, &self.policy, unread > 0),
+            next_due_ms: self.admission.next_delayed_ms(),
             length: self.policy.length_bytes_max.map(|_| self.describe_length()),
             ..v1::QueuePartition::default()
         };
@@ -1784,8 +1711,4 @@ impl Dispatcher {
     pub(crate) const fn records(&self) -> &RecordTable {
         &self.records
     }
-}
-
-fn next_delayed_ms(summary: &QueueSummary) -> Option<i64> {
-    summary.delayed.value_min().map(|bits| Delay::from_bits(bits).due_ms)
 }

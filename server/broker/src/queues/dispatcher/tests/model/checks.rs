@@ -7,7 +7,7 @@ use tidelog_raft::queues::{Ending, FailureCause, QueueChange, QueueState, Record
 
 use super::{Effect, Entry, Fate, Model, place};
 use crate::queues::dispatcher::tests::leader::{Delivery, RECORD_BYTES, at};
-use crate::queues::dispatcher::{Changed, Outcome, Settled};
+use crate::queues::dispatcher::{Changed, Outcome, Settled, admission};
 
 impl Model {
     pub(super) fn check_delivery(&self, delivery: Delivery) {
@@ -68,7 +68,8 @@ impl Model {
             }
             Settled::Already => !is_accept || entry.fate != Fate::Open || self.may_be_skipped(entry),
             Settled::Refused if is_accept && is_latest && entry.fate == Fate::Open => {
-                dispatcher.records().is_parked(at(entry.offset)) || dispatcher.room() == 0
+                dispatcher.records().is_parked(at(entry.offset))
+                    || admission::room(dispatcher.records(), &dispatcher.policy) == 0
             }
             Settled::Refused => !is_latest || entry.fate != Fate::Accepted || matches!(outcome, Outcome::Reject { .. }),
         };
