@@ -23,7 +23,7 @@ use tidelog_raft::transactions::Outcome as TransactionOutcome;
 use tidelog_raft::{ConfirmedTime, RunningTime};
 use tokio::time::Instant;
 
-use crate::queues::record::{QueuedRecord, Terms, delay_max, millis};
+use crate::queues::record::{QueuedRecord, Terms, millis};
 use crate::removal::Removal;
 
 mod admission;
@@ -38,6 +38,7 @@ mod mirrored;
 mod now;
 mod obstacle;
 mod records;
+mod retention;
 mod retries;
 #[cfg(test)]
 mod tests;
@@ -59,6 +60,8 @@ pub(crate) use now::Now;
 use obstacle::{Candidate, Obstacle};
 pub(crate) use records::DeadRecord;
 use records::{LockTimer, RecordTable, Timeout, Tracked};
+pub(crate) use retention::CleanUp;
+use retention::Retention;
 use retries::{Backoff, FailedAttempt};
 use transactions::{EndedTransaction, Transactions};
 use unread::UnreadCounts;
@@ -80,8 +83,7 @@ pub(crate) struct Takeover {
 pub(crate) struct Dispatcher {
     takeover: Takeover,
     policy: Arc<QueuePolicy>,
-    /// The topic's `retention_ms`, if retention deletes its records.
-    retention: Option<Duration>,
+    retention: Retention,
     backoff: Backoff,
     records: RecordTable,
     unread_counts: UnreadCounts,
@@ -96,9 +98,6 @@ pub(crate) struct Dispatcher {
     changes: PendingChanges,
 
     dead_letters: DeadLetters,
-    log_start: Offset,
-    /// Retention is waiting to delete the records below this offset. The unsettled ones must be dead-lettered first.
-    evict_below: Offset,
 }
 
 /// The outcome of a delivery, as reported by the member.
@@ -138,9 +137,6 @@ pub(crate) enum Settled {
     Refused,
 }
 
-/// Eviction pauses while this many updates and dead letters, taken together, are waiting to be written.
-const EVICTING_MAX: usize = 1024;
-
 /// The result of an action on a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Changed {
@@ -154,21 +150,6 @@ pub(crate) enum Changed {
     Missing,
     /// The queue is at its size limit, and cannot keep state for another record.
     Full,
-}
-
-/// What one periodic retention check asks the dispatcher to remove.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct CleanUp {
-    /// Unsettled records below this offset become dead letters.
-    pub(crate) evict_below: Offset,
-    /// Whether the queue counts as abandoned. If so, unread records below `evict_below` are skipped and counted as
-    /// missed, instead of being dead-lettered.
-    pub(crate) is_abandoned: bool,
-    /// A task result has expired if its log entry lies before this index.
-    pub(crate) results_before: RaftIndex,
-    pub(crate) high_watermark: Offset,
-    /// Whether the queue's delivery state has reached its size limit.
-    pub(crate) is_full: bool,
 }
 
 /// Upper bounds on how much state one record and one message ID need, each as (encoded bytes, bytes in memory).
@@ -195,7 +176,7 @@ impl Dispatcher {
         let mut dispatcher = Self {
             takeover,
             policy,
-            retention: None,
+            retention: Retention::default(),
             backoff: Backoff::new(takeover.jitter_seed),
             records: RecordTable::new(summary.clone()),
             unread_counts: UnreadCounts::default(),
@@ -207,8 +188,6 @@ impl Dispatcher {
             locks: Locks::new(&takeover, state, now),
             changes: PendingChanges::new(summary.frontier),
             dead_letters: DeadLetters::new(summary),
-            log_start: Offset::ZERO,
-            evict_below: Offset::ZERO,
         };
         for (offset, record) in &state.unsettled {
             dispatcher.track(*offset, *record);
@@ -238,7 +217,8 @@ impl Dispatcher {
             self.unread_counts = UnreadCounts::default();
         }
         let limited_bytes = self.policy.length_bytes_max.is_some();
-        (self.policy, self.retention) = (policy, retention);
+        self.policy = policy;
+        self.retention.set_time(retention);
         if self.policy.length_bytes_max.is_some() != limited_bytes {
             self.records.size_blocked(&self.policy);
         }
@@ -423,7 +403,7 @@ impl Dispatcher {
                         self.records.learn_priority_step(offset, record.terms.priority_step);
                         self.records.cache_mut().offer(record);
                     }
-                    None if offset < self.log_start => self.end(offset, Ending::Missed),
+                    None if self.retention.has_deleted(offset) => self.end(offset, Ending::Missed),
                     None => self.end(offset, Ending::Compacted),
                 }
             }
@@ -462,27 +442,31 @@ impl Dispatcher {
         if let Some(obstacle) = record.defect(&self.policy) {
             return Some(obstacle);
         }
+        // An operator has asked for this delivery, whatever the record's times say.
         if record.state.order.is_reset() {
             return None;
         }
+
         if let Some(obstacle) = self.expiry.obstacle(record, &self.records, &self.policy, now) {
             return Some(obstacle);
         }
-        if record.offset < self.evict_below {
+        if self.retention.demands(record.offset) {
             return Some(Obstacle::Dead(FailureCause::Retention, None));
         }
+
         let due_ms = record.terms.deliver_ms.filter(|due_ms| *due_ms > now.ms)?;
         // A step back of the time must not make delays too long.
-        if due_ms - now.ms.max(self.expiry.last_append_ms()) > millis(delay_max(self.retention, &self.policy)) {
+        let delay_ms = due_ms - now.ms.max(self.expiry.last_append_ms());
+        if self.retention.ends_before(delay_ms, &self.policy) {
             if now.confirmed.is_none() {
                 return Some(Obstacle::Unconfirmed);
             }
             let reason = "the delay is longer than retention_ms plus retention_hold_ms, or than 10 years";
             return Some(Obstacle::Dead(FailureCause::Retention, Some(reason.into())));
         }
-        Some(Obstacle::NotDue(
-            due_ms.min(self.expiry.expires_ms(record, &self.records, &self.policy, now).unwrap_or(due_ms)),
-        ))
+
+        let expires_ms = self.expiry.expires_ms(record, &self.records, &self.policy, now);
+        Some(Obstacle::NotDue(due_ms.min(expires_ms.unwrap_or(due_ms))))
     }
 
     fn hold_back(&mut self, offset: Offset, obstacle: Obstacle, now: Now) {
@@ -1058,7 +1042,7 @@ impl Dispatcher {
         if self.unread_counts.records > 0 && self.admission.can_read(&self.records, &self.changes, &self.policy) {
             return;
         }
-        let room = EVICTING_MAX.saturating_sub(self.changes.len() + self.records.dead_offsets().len());
+        let room = retention::eviction_room(&self.records, &self.changes);
         let oldest = if excess > 0 { self.oldest_waiting(excess.min(room)) } else { self.oldest_bytes(room) };
         for offset in oldest {
             // The oldest record goes first, so wait for the commit of its decision.
@@ -1282,12 +1266,14 @@ impl Dispatcher {
                 !only_dead && self.records.committed().delayed.get(offset).is_some()
             }
             (None, None) if offset >= self.records.position() => false,
-            (None, None) if only_dead => offset < self.records.committed().known_from.max(self.log_start),
+            (None, None) if only_dead => offset < self.records.committed().known_from.max(self.retention.log_start()),
             (None, None) => terms.is_none_or(|terms| !terms.is_excluded),
         };
         let order = match terms {
             _ if !applies => return Changed::No,
-            Some(terms) if offset >= self.evict_below.max(self.log_start) => terms.order.reset(),
+            Some(terms) if !self.retention.demands(offset) && !self.retention.has_deleted(offset) => {
+                terms.order.reset()
+            }
             _ => return Changed::Missing,
         };
         match phase {
@@ -1343,8 +1329,13 @@ impl Dispatcher {
 
     /// Settles the dead records that retention has deleted as missed. Call this when they cannot be copied.
     pub(crate) fn miss_deleted_dead(&mut self) {
-        for offset in
-            self.records.dead_offsets().values().copied().filter(|offset| *offset < self.log_start).collect::<Vec<_>>()
+        for offset in self
+            .records
+            .dead_offsets()
+            .values()
+            .copied()
+            .filter(|offset| self.retention.has_deleted(*offset))
+            .collect::<Vec<_>>()
         {
             self.end(offset, Ending::Missed);
         }
@@ -1385,7 +1376,7 @@ impl Dispatcher {
 
     /// Forgets old history. Also commits the read position past skipped records, so that retention can delete them.
     pub(crate) fn clean_up(&mut self, demands: CleanUp, now: Option<&RunningTime>) {
-        self.evict_below = demands.evict_below;
+        self.retention.set_evict_below(demands.evict_below);
         if demands.is_abandoned {
             self.miss_below(demands.evict_below);
         }
@@ -1397,7 +1388,7 @@ impl Dispatcher {
         }
 
         let committed = self.records.committed();
-        let endings_below = if demands.is_full { committed.frontier } else { self.log_start };
+        let endings_below = if demands.is_full { committed.frontier } else { self.retention.log_start() };
         let forgets_history = self.changes.forget_history(committed, endings_below, demands.results_before);
 
         let next_tracked = self.records.tracked().range(self.records.committed().frontier..).next();
@@ -1412,22 +1403,10 @@ impl Dispatcher {
     /// settled as missed. Other records below `evict_below` are dead-lettered. Records that a member or a
     /// transaction holds are left alone.
     pub(crate) fn evict(&mut self, log_start: Offset) {
-        self.log_start = log_start;
+        self.retention.set_log_start(log_start);
         self.miss_below(log_start);
-        let (end, room) = (
-            log_start.max(self.evict_below),
-            EVICTING_MAX.saturating_sub(self.changes.len() + self.records.dead_offsets().len()),
-        );
-        if end == Offset::ZERO || self.changes.has_seek() {
-            return;
-        }
-        let tracked = self.records.tracked().range(..end).filter(|(_, record)| {
-            let phase = record.state.phase;
-            !record.is_pending
-                && matches!(phase, RecordPhase::Available | RecordPhase::Waiting { .. } | RecordPhase::Blocking)
-        });
-        let parked = self.records.parked_below(end);
-        for offset in tracked.map(|(offset, _)| *offset).chain(parked).take(room).collect::<Vec<_>>() {
+
+        for offset in self.retention.evictable(&self.records, &self.changes) {
             self.records.unpark(offset);
             match self.records.get(offset).map(|record| record.state.phase) {
                 Some(RecordPhase::Blocking) => self.end_dead(offset),
@@ -1501,7 +1480,7 @@ impl Dispatcher {
         {
             return Changed::No;
         }
-        let Some(terms) = terms.filter(|_| offset >= self.log_start) else { return Changed::Missing };
+        let Some(terms) = terms.filter(|_| !self.retention.has_deleted(offset)) else { return Changed::Missing };
         if !may_grow || !admission::has_operator_room(&self.records, &self.policy) {
             return Changed::Full;
         }
@@ -1643,7 +1622,7 @@ impl Dispatcher {
                 found.extend(listed(&self.records.committed().endings));
             }
             if wants(&[RecordState::Done, RecordState::Skipped, RecordState::Forgotten]) {
-                found.extend(all_from(self.log_start));
+                found.extend(all_from(self.retention.log_start()));
             }
         }
         found.into_iter().take_while(|offset| *offset < range.end).take(count).collect()
