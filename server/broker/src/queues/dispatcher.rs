@@ -31,10 +31,10 @@ mod changes;
 mod dead_letters;
 mod expiry;
 mod holder;
+mod length;
 mod locks;
 mod lost_time;
 mod message_ids;
-mod mirrored;
 mod now;
 mod obstacle;
 mod records;
@@ -43,7 +43,6 @@ mod retries;
 #[cfg(test)]
 mod tests;
 mod transactions;
-mod unread;
 
 use admission::Admission;
 pub(crate) use changes::Ticket;
@@ -51,11 +50,11 @@ use changes::{Decision, PendingChanges};
 use dead_letters::DeadLetters;
 use expiry::{CONFIRMATION_INTERVAL, DISPUTE_INTERVAL, Expiry, TimeJump};
 pub(crate) use holder::Holder;
+use length::LengthLimit;
 pub(crate) use locks::Notice;
 use locks::{Locks, UncommittedLock};
 pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
-use mirrored::MirroredRecords;
 pub(crate) use now::Now;
 use obstacle::{Candidate, Obstacle};
 pub(crate) use records::DeadRecord;
@@ -64,7 +63,6 @@ pub(crate) use retention::CleanUp;
 use retention::Retention;
 use retries::{Backoff, FailedAttempt};
 use transactions::{EndedTransaction, Transactions};
-use unread::UnreadCounts;
 
 /// What a new dispatcher must know besides the replicated state.
 #[derive(Clone, Copy, Debug)]
@@ -86,8 +84,7 @@ pub(crate) struct Dispatcher {
     retention: Retention,
     backoff: Backoff,
     records: RecordTable,
-    unread_counts: UnreadCounts,
-    mirrored: MirroredRecords,
+    length: LengthLimit,
     admission: Admission,
     message_ids: MessageIds,
     expiry: Expiry,
@@ -179,8 +176,7 @@ impl Dispatcher {
             retention: Retention::default(),
             backoff: Backoff::new(takeover.jitter_seed),
             records: RecordTable::new(summary.clone()),
-            unread_counts: UnreadCounts::default(),
-            mirrored: MirroredRecords::default(),
+            length: LengthLimit::default(),
             admission: Admission::new(summary),
             message_ids: state.message_ids.iter().copied().collect(),
             expiry: Expiry::default(),
@@ -210,18 +206,13 @@ impl Dispatcher {
             // Discard the cached records, because their expiry and other `Terms` were computed from the old configs.
             self.records.cache_mut().clear();
         }
-        if policy.filter != self.policy.filter
-            || policy.dedup_window != self.policy.dedup_window
-            || !policy.limits_unread()
-        {
-            self.unread_counts = UnreadCounts::default();
+        if policy.length_bytes_max.is_some() != self.policy.length_bytes_max.is_some() {
+            self.records.size_blocked(&policy);
         }
-        let limited_bytes = self.policy.length_bytes_max.is_some();
+        self.length.configure(&self.policy, &policy);
+
         self.policy = policy;
         self.retention.set_time(retention);
-        if self.policy.length_bytes_max.is_some() != limited_bytes {
-            self.records.size_blocked(&self.policy);
-        }
     }
 
     pub(crate) fn queue(&self) -> QueueNumber {
@@ -320,28 +311,30 @@ impl Dispatcher {
     /// Adds the records that were read from [`RecordTable::position`] up to `next_offset`. Gaps in the offsets, such as
     /// those of compaction and aborted transactions, count as settled. Returns the number of records that are not meant
     /// for this queue.
-    pub(crate) fn admit(&mut self, records: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
-        let (from, mut skipped) = (self.records.position(), 0);
+    pub(crate) fn admit(&mut self, read: Vec<QueuedRecord>, next_offset: Offset, now: Now) -> u64 {
+        let from = self.records.position();
         self.records.advance_position(next_offset);
         self.expiry.note_read(now.instant);
-        if self.policy.limits_length() {
-            self.mirrored.note(&records);
-        }
-        let blocking = self
-            .records
-            .tracked()
-            .range(from..self.records.position())
-            .filter(|(_, record)| record.state.phase == RecordPhase::Blocking && !record.is_pending);
+        self.length.note_read(&read, &self.policy);
+
+        // The read shows whether these dead letters have a key to block.
+        let tracked = self.records.tracked().range(from..self.records.position());
+        let blocking = tracked.filter(|(_, record)| record.state.phase == RecordPhase::Blocking && !record.is_pending);
         let blocking: Vec<Offset> = blocking.map(|(offset, _)| *offset).collect();
-        for record in records.into_iter().filter(|record| record.content.offset >= from.get()) {
+
+        let mut skipped = 0;
+        for record in read.into_iter().filter(|record| record.content.offset >= from.get()) {
             if record.terms.is_excluded {
                 skipped += 1;
             } else {
                 self.admit_one(record, now);
             }
         }
-        self.unread_counts.advance(self.records.position());
-        blocking.into_iter().for_each(|offset| self.enter(offset, now));
+
+        self.length.advance(self.records.position());
+        for offset in blocking {
+            self.enter(offset, now);
+        }
         self.changes.follow_position(&self.records);
         skipped
     }
@@ -351,7 +344,7 @@ impl Dispatcher {
         let order = record.terms.order;
         let id = record.terms.message_id.map(|(hash, append_ms)| MessageId { offset, append_ms, hash });
         let original = id.and_then(|id| self.message_ids.add(id, millis(self.policy.dedup_window)));
-        self.unread_counts.remove(offset, record.terms.value_bytes);
+        self.length.remove_unread(offset, record.terms.value_bytes);
 
         // Most records lie behind all tracked ones, and need no search.
         let may_be_tracked = self.records.tracked().last_key_value().is_some_and(|(last, _)| offset <= *last);
@@ -1005,46 +998,31 @@ impl Dispatcher {
     /// Returns the log end offset from which the partition refuses records, if the queue makes it do so. Unread records
     /// count as waiting.
     pub(crate) fn full_at(&self) -> Option<Offset> {
-        if !self.policy.refuses_overflow {
-            return None;
-        }
-        if self.policy.length_bytes_max.is_some_and(|max| self.waiting_bytes() >= max) {
-            return Some(self.records.position());
-        }
-        let room = self.policy.length_max?.saturating_sub(self.records.length() + self.unread_counts.records);
-        Some(Offset::new(self.counted_end().get().saturating_add(room as u64).min(Offset::MAX.get())))
+        self.length.full_at(&self.records, &self.policy)
     }
 
     /// Checks whether the queue exceeds a limit, and must only report that.
     pub(crate) fn is_overfull(&self) -> bool {
-        !self.policy.drops_overflow && !self.policy.refuses_overflow && (self.excess() > 0 || self.has_excess_bytes())
+        let only_reports = !self.policy.drops_overflow && !self.policy.refuses_overflow;
+        only_reports && self.length.excess(&self.records, &self.changes, &self.policy).is_some()
     }
 
     /// Dead-letters the oldest waiting records while there are too many, a limited number per call. Spares records
     /// that are not due yet, and all records while it is the cluster that keeps them from the members.
     pub(crate) fn drop_overflow(&mut self, now: Now) {
-        if !self.policy.limits_length()
-            || !self.policy.drops_overflow
-            || self.changes.has_seek()
-            || self.protects_mirrored()
-        {
+        let is_enforced = self.length.drops_oldest(&self.policy) && !self.changes.has_seek();
+        if !is_enforced || self.expiry.excuses_backlog(&self.records, now.instant) {
             return;
         }
-        if self.expiry.excuses_backlog(&self.records, now.instant) {
-            return;
-        }
-        let excess = self.excess();
-        if excess == 0 && !self.has_excess_bytes() {
-            self.expiry.end_catch_up();
-            return;
-        }
+        let Some(excess) = self.length.excess(&self.records, &self.changes, &self.policy) else {
+            return self.expiry.end_catch_up();
+        };
         // A counted record may have expired or been settled since, which shows when it is read.
-        if self.unread_counts.records > 0 && self.admission.can_read(&self.records, &self.changes, &self.policy) {
+        if self.length.has_unread() && self.admission.can_read(&self.records, &self.changes, &self.policy) {
             return;
         }
-        let room = retention::eviction_room(&self.records, &self.changes);
-        let oldest = if excess > 0 { self.oldest_waiting(excess.min(room)) } else { self.oldest_bytes(room) };
-        for offset in oldest {
+
+        for offset in excess.oldest(&self.records, retention::eviction_room(&self.records, &self.changes)) {
             // The oldest record goes first, so wait for the commit of its decision.
             if self.records.get(offset).is_some_and(|record| record.is_pending) {
                 return;
@@ -1056,32 +1034,12 @@ impl Dispatcher {
 
     /// Returns the offset from which the queue must count records that it has no room to track.
     pub(crate) fn uncounted(&self) -> Option<Offset> {
-        (self.policy.limits_unread() && !self.policy.is_restoring).then(|| self.counted_end())
+        self.length.uncounted(&self.records, &self.policy)
     }
 
     /// Counts the records that were read from `from` up to `next_offset`, except duplicates and those not due.
-    pub(crate) fn count(&mut self, from: Offset, records: &[QueuedRecord], next_offset: Offset, now: Now) {
-        if self.uncounted() != Some(from) {
-            return;
-        }
-        self.mirrored.note(records);
-        for QueuedRecord { content, terms, .. } in records {
-            let offset = Offset::new(content.offset);
-            if offset < from || terms.is_excluded {
-                continue;
-            }
-            let is_duplicate = terms.message_id.is_some_and(|(hash, append_ms)| {
-                let id = MessageId { offset, append_ms, hash };
-                self.unread_counts.is_duplicate(id, millis(self.policy.dedup_window), &self.message_ids)
-            });
-            let has_state = self.records.is_tracked(offset)
-                || self.records.is_parked(offset)
-                || self.records.committed().ending(offset).is_some();
-            if !has_state && !is_duplicate && terms.deliver_ms <= Some(now.ms) {
-                self.unread_counts.add(offset, terms.value_bytes);
-            }
-        }
-        self.unread_counts.end = from.max(next_offset);
+    pub(crate) fn count(&mut self, from: Offset, read: &[QueuedRecord], next_offset: Offset, now: Now) {
+        self.length.count(from..next_offset, read, &self.records, &self.message_ids, &self.policy, now);
     }
 
     /// Returns tracked or blocked records whose sizes the queue needs.
@@ -1094,87 +1052,6 @@ impl Dispatcher {
         for (offset, found) in records {
             self.records.learn_size(offset, found.map_or(0, |found| found.terms.value_bytes));
         }
-    }
-
-    fn describe_length(&self) -> v1::QueueLength {
-        v1::QueueLength {
-            records: (self.records.length() + self.unread_counts.records) as u64,
-            bytes: self.waiting_bytes(),
-            end_offset: self.records.sizes().unknown().take(1).fold(self.counted_end(), Offset::min).get(),
-        }
-    }
-
-    fn counted_end(&self) -> Offset {
-        self.unread_counts.end.max(self.records.position())
-    }
-
-    fn waiting_bytes(&self) -> u64 {
-        self.records.sizes().bytes() + self.unread_counts.bytes
-    }
-
-    /// Counts the records beyond `length_max`.
-    fn excess(&self) -> usize {
-        let over = self
-            .policy
-            .length_max
-            .and_then(|max| (self.records.length() + self.unread_counts.records).checked_sub(max));
-        over.map_or(0, |over| over.saturating_sub(self.not_due()))
-    }
-
-    fn has_excess_bytes(&self) -> bool {
-        self.policy.length_bytes_max.is_some_and(|max| self.waiting_bytes() > max)
-    }
-
-    fn oldest_waiting(&self, count: usize) -> Vec<Offset> {
-        let tracked = self.records.tracked().iter().filter(|(_, record)| record.is_waiting() && !record.is_scheduled());
-        let mut oldest: Vec<Offset> = tracked.map(|(offset, _)| *offset).take(count).collect();
-        let blocked = self.records.committed().blocked.iter().map(|(offset, _)| offset);
-        oldest.extend(blocked.filter(|offset| !self.records.is_tracked(*offset)).take(count));
-        oldest.sort_unstable();
-        oldest.truncate(count);
-        oldest
-    }
-
-    /// Returns up to `count` of the oldest records, without which the others fit into `length_bytes_max`.
-    fn oldest_bytes(&self, count: usize) -> Vec<Offset> {
-        let mut bytes = self.waiting_bytes();
-        let mut oldest = Vec::new();
-        let tracked = self.records.tracked().iter().filter(|(_, record)| record.counts_bytes()).take(count);
-        let mut counted: Vec<_> = tracked.map(|(offset, record)| (*offset, record.value_bytes())).collect();
-        counted.extend(self.records.sizes().parked().take(count));
-        counted.sort_unstable();
-        // A record of unknown size is not in the total either, so the later ones exceed the limit without it.
-        for (offset, value_bytes) in counted.into_iter().take(count) {
-            if Some(bytes) <= self.policy.length_bytes_max {
-                break;
-            }
-            bytes -= u64::from(value_bytes.unwrap_or(0));
-            oldest.push(offset);
-        }
-        oldest
-    }
-
-    /// Counts the records that only wait for their delivery time, or for the commit that begins or ends this wait.
-    fn not_due(&self) -> usize {
-        let mut count = self.records.committed().delayed.len() + self.records.scheduled();
-        for (offset, decision) in self.changes.decisions() {
-            if self.records.committed().delayed.get(offset).is_some() {
-                count -= usize::from(self.records.get(offset).is_some_and(|record| !record.is_waiting()));
-            } else if let Decision::Keep(state, _) = decision {
-                count += usize::from(state.lock_id == 0 && matches!(state.phase, RecordPhase::Waiting { .. }));
-            } else {
-                count += usize::from(matches!(decision, Decision::Delay(_)));
-            }
-        }
-        count
-    }
-
-    /// Checks whether the queue has read copied jobs, and the records after them are within its limits.
-    fn protects_mirrored(&self) -> bool {
-        let MirroredRecords { end, later_records, later_bytes, .. } = self.mirrored;
-        end > Offset::ZERO
-            && self.policy.length_max.is_none_or(|max| later_records <= max)
-            && self.policy.length_bytes_max.is_none_or(|max| later_bytes <= max)
     }
 
     /// If the record at `offset` was dropped as a duplicate, returns the offset of the original.
@@ -1230,7 +1107,7 @@ impl Dispatcher {
                 return Changed::Full;
             }
             if !self.records.unpark(offset) {
-                self.unread_counts.remove(offset, terms.map_or(0, |terms| terms.value_bytes));
+                self.length.remove_unread(offset, terms.map_or(0, |terms| terms.value_bytes));
                 self.track(offset, UnsettledRecord::default());
             }
         }
@@ -1421,7 +1298,7 @@ impl Dispatcher {
         if self.records.position() < end {
             let missed = self.records.unread(end);
             self.records.advance_position(end);
-            self.unread_counts.forget(|offsets| offsets.start < end);
+            self.length.skip_to(end);
             self.changes.skip_to(end, missed);
         }
     }
@@ -1510,8 +1387,8 @@ impl Dispatcher {
         let (maps, records, ids) =
             (self.records.committed().bytes(), self.records.tracked().len(), self.message_ids.len());
         let encoded = maps + records * RECORD_BYTES.0 + ids * MESSAGE_ID_BYTES.0;
-        let for_limits = self.unread_counts.id_count() * MESSAGE_ID_BYTES.1
-            + self.records.sizes().parked().len() * PARKED_SIZE_BYTES;
+        let for_limits =
+            self.length.id_count() * MESSAGE_ID_BYTES.1 + self.records.sizes().parked().len() * PARKED_SIZE_BYTES;
         (
             encoded,
             for_limits + maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.records.cache().bytes(),
@@ -1664,7 +1541,7 @@ impl Dispatcher {
             state_bytes: (self.bytes().0 - summary.chunk_bytes()) as u64,
             is_full: self.admission.is_full(&self.records, &self.policy, unread > 0),
             next_due_ms: self.admission.next_delayed_ms(),
-            length: self.policy.length_bytes_max.map(|_| self.describe_length()),
+            length: self.policy.length_bytes_max.map(|_| self.length.describe(&self.records)),
             ..v1::QueuePartition::default()
         };
         for (offset, record) in self.records.tracked() {

@@ -8,17 +8,17 @@ use std::ops::Range;
 use tidelog_proto::ids::Offset;
 use tidelog_raft::queues::MessageId;
 
-use super::message_ids::MessageIds;
+use crate::queues::dispatcher::message_ids::MessageIds;
 
 /// A span takes no further records at this number of offsets.
 const SPAN_OFFSETS: u64 = 16 * 64;
 
 #[derive(Debug, Default)]
 pub(super) struct UnreadCounts {
-    pub(super) records: usize,
-    pub(super) bytes: u64,
+    records: usize,
+    bytes: u64,
     /// The first offset that is not counted yet.
-    pub(super) end: Offset,
+    end: Offset,
     spans: VecDeque<Span>,
     /// The message IDs that the queue will know when it has read up to `end`. `None` until a counted record has one.
     message_ids: Option<MessageIds>,
@@ -46,6 +46,23 @@ impl Span {
 }
 
 impl UnreadCounts {
+    pub(super) const fn records(&self) -> usize {
+        self.records
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the first offset that is neither read nor counted.
+    pub(super) fn end(&self, position: Offset) -> Offset {
+        self.end.max(position)
+    }
+
+    pub(super) const fn set_end(&mut self, end: Offset) {
+        self.end = end;
+    }
+
     /// Registers the ID of the next record, and checks whether the queue will drop that as a duplicate. `read` has the
     /// IDs up to the read position.
     pub(super) fn is_duplicate(&mut self, id: MessageId, window_ms: i64, read: &MessageIds) -> bool {

@@ -4,6 +4,7 @@
 //! settled wait again. If they counted towards a limit, they would push out the job that is really open.
 
 use tidelog_proto::ids::Offset;
+use tidelog_raft::metadata::QueuePolicy;
 
 use crate::queues::record::QueuedRecord;
 
@@ -11,14 +12,21 @@ use crate::queues::record::QueuedRecord;
 #[derive(Debug, Default)]
 pub(super) struct MirroredRecords {
     /// The offset after the last copied record; zero if there is none.
-    pub(super) end: Offset,
+    end: Offset,
     /// The offset after the last record that was noted. Counting and tracking read the same records.
     noted_end: Offset,
-    pub(super) later_records: usize,
-    pub(super) later_bytes: u64,
+    later_records: usize,
+    later_bytes: u64,
 }
 
 impl MirroredRecords {
+    /// Checks whether the queue has read copied jobs, and the records after them are within its limits.
+    pub(super) fn are_protected(&self, policy: &QueuePolicy) -> bool {
+        self.end > Offset::ZERO
+            && policy.length_max.is_none_or(|max| self.later_records <= max)
+            && policy.length_bytes_max.is_none_or(|max| self.later_bytes <= max)
+    }
+
     pub(super) fn note(&mut self, records: &[QueuedRecord]) {
         for QueuedRecord { content, terms, .. } in records {
             if content.offset < self.noted_end.get() || terms.is_excluded {
