@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_proto::api::v1::{self, RecordAction, RecordState};
+use tidelog_proto::api::v1::{self, RecordAction};
 use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex};
 use tidelog_raft::metadata::QueuePolicy;
 use tidelog_raft::queues::{
-    DeadLetterWriter, Delay, Ending, Failure, FailureCause, MessageId, OffsetMap, QueueChange, QueueNumber, QueueState,
-    QueueSummary, RecordOrder, RecordPhase, Seek, UnsettledRecord,
+    DeadLetterWriter, Ending, Failure, FailureCause, MessageId, QueueChange, QueueNumber, QueueState, QueueSummary,
+    RecordOrder, RecordPhase, Seek, UnsettledRecord,
 };
 use tidelog_raft::transactions::Outcome as TransactionOutcome;
 use tidelog_raft::{ConfirmedTime, RunningTime};
@@ -40,6 +40,7 @@ mod obstacle;
 mod records;
 mod retention;
 mod retries;
+mod status;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -58,10 +59,11 @@ use message_ids::MessageIds;
 pub(crate) use now::Now;
 use obstacle::{Candidate, Obstacle};
 pub(crate) use records::DeadRecord;
-use records::{LockTimer, RecordTable, Timeout, Tracked};
+use records::{LockTimer, RecordTable, Timeout};
 pub(crate) use retention::CleanUp;
 use retention::Retention;
 use retries::{Backoff, FailedAttempt};
+use status::Status;
 use transactions::{EndedTransaction, Transactions};
 
 /// What a new dispatcher must know besides the replicated state.
@@ -155,16 +157,6 @@ const MESSAGE_ID_BYTES: (usize, usize) = (40, 128);
 
 /// The memory for the size of a blocked record.
 const PARKED_SIZE_BYTES: usize = 64;
-
-fn state_of(record: &Tracked) -> RecordState {
-    match record.state.phase {
-        RecordPhase::Available => RecordState::Available,
-        RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. } => RecordState::Acquired,
-        RecordPhase::Waiting { .. } if record.state.attempts == 0 => RecordState::Delayed,
-        RecordPhase::Waiting { .. } => RecordState::Backoff,
-        RecordPhase::Dead { .. } | RecordPhase::Blocking => RecordState::Dead,
-    }
-}
 
 impl Dispatcher {
     /// Creates a dispatcher that resumes from the queue's committed state.
@@ -1054,12 +1046,6 @@ impl Dispatcher {
         }
     }
 
-    /// If the record at `offset` was dropped as a duplicate, returns the offset of the original.
-    pub(crate) fn original(&self, offset: Offset) -> Option<Offset> {
-        let Ending::Duplicate { distance } = self.records.committed().ending(offset)? else { return None };
-        offset.get().checked_sub(distance).map(Offset::new).filter(|original| *original < offset)
-    }
-
     /// Returns the record that the queue has read with this message ID, if it was appended at or after `since_ms`.
     pub(crate) fn first_with_id(&self, hash: u128, since_ms: i64) -> Option<Offset> {
         self.message_ids.find(hash).filter(|id| id.append_ms >= since_ms).map(|id| id.offset)
@@ -1303,37 +1289,6 @@ impl Dispatcher {
         }
     }
 
-    /// Lists the first `count` records from the offset `from` on that are unsettled and below `read_offset`, or settled
-    /// and not below it. A dead record counts as unsettled while it is being copied, or blocks its key. So does
-    /// one that waits for the outcome of a transaction.
-    pub(crate) fn export(&self, from: Offset, read_offset: Offset, count: usize) -> Vec<v1::SavedRecord> {
-        let mut offsets: Vec<Offset> =
-            self.records.tracked().range(from..).map(|(offset, _)| *offset).take(count).collect();
-        for parked in [&self.records.committed().delayed, &self.records.committed().blocked] {
-            offsets.extend(parked.iter_from(from).map(|(offset, _)| offset).take(count));
-        }
-        offsets.retain(|offset| *offset < read_offset);
-        offsets.sort_unstable();
-        offsets.dedup();
-        offsets.extend(
-            self.records.committed().endings.iter_from(from.max(read_offset)).map(|(offset, _)| offset).take(count),
-        );
-        let saved = |offset: Offset| {
-            let state = self.records.get(offset).map(|record| record.state);
-            let blocked = self.records.committed().blocked.get(offset).map(RecordOrder::from_bits);
-            let is_reset = state.map(|state| state.order).or(blocked).is_some_and(RecordOrder::is_reset);
-            let state = state.unwrap_or_default();
-            let due_ms = match state.phase {
-                // Without a lock ID, the record waits for the time in its header.
-                RecordPhase::Waiting { due_ms } if state.lock_id != 0 => Some(due_ms),
-                _ => None,
-            };
-            let (is_settled, attempts) = (offset >= read_offset, state.attempts);
-            v1::SavedRecord { offset: offset.get(), is_settled, attempts, due_ms, is_reset }
-        };
-        offsets.into_iter().take(count).map(saved).collect()
-    }
-
     /// Gives a record its exported state, unless it already has one. Call this by ascending offset, which is the order
     /// of a key's records.
     pub(crate) fn import(
@@ -1395,176 +1350,24 @@ impl Dispatcher {
         )
     }
 
-    /// Returns a record's status, and the index of the log entry that stores its last failure. `terms` is `None` if the
-    /// log no longer has the record.
-    pub(crate) fn status(
-        &self,
-        offset: Offset,
-        terms: Option<&Terms>,
-        now: Now,
-    ) -> (v1::RecordStatus, Option<RaftIndex>) {
-        let mut status = v1::RecordStatus::default();
-        let mut last_failure = None;
-        let future_ms = terms.and_then(|terms| terms.deliver_ms).filter(|due_ms| *due_ms > now.ms);
-        let state = if let Some(record) = self.records.get(offset) {
-            (status.attempts, last_failure) = (record.state.attempts, record.state.last_failure);
-            status.member_id = record.member_id().map(ToString::to_string);
-            status.blocks = self.records.keys().blocked(record.state.order);
-            match record.state.phase {
-                RecordPhase::Locked { since_ms, .. } => status.held_ms = Some(now.ms_since(since_ms)),
-                RecordPhase::Waiting { due_ms } => status.due_ms = Some(due_ms),
-                RecordPhase::Available if !record.state.order.is_reset() => status.due_ms = future_ms,
-                RecordPhase::Available
-                | RecordPhase::Dead { .. }
-                | RecordPhase::Blocking
-                | RecordPhase::InTransaction { .. } => {}
-            }
-            state_of(record)
-        } else if let Some(delay) = self.records.committed().delayed.get(offset) {
-            status.due_ms = Some(Delay::from_bits(delay).due_ms).filter(|due_ms| *due_ms > now.ms);
-            RecordState::Available
-        } else if self.records.committed().blocked.get(offset).is_some() {
-            RecordState::Blocked
-        } else {
-            match (self.records.committed().ending(offset), terms) {
-                (Some(Ending::Accepted), _) => RecordState::Done,
-                (Some(Ending::Cancelled), _) => RecordState::Cancelled,
-                (Some(Ending::Dead { last_failure: index }), _) => {
-                    last_failure = Some(index);
-                    RecordState::Dead
-                }
-                (Some(ending), _) => {
-                    status.cause = Some(ending.as_str().to_owned());
-                    RecordState::Dropped
-                }
-                _ if self.result_entry(offset).is_some() => RecordState::Done,
-                (None, Some(terms)) if terms.is_excluded => {
-                    status.cause = terms.is_unreadable.then(|| "unreadable".to_owned());
-                    RecordState::Skipped
-                }
-                (None, Some(_)) if offset >= self.records.position() => {
-                    status.due_ms = future_ms;
-                    RecordState::Available
-                }
-                (None, Some(_)) if offset >= self.records.committed().known_from => RecordState::Done,
-                (None, _) => RecordState::Forgotten,
-            }
-        };
-        let is_delayed = state == RecordState::Available && status.due_ms.is_some();
-        status.set_state(if is_delayed { RecordState::Delayed } else { state });
-        (status, last_failure)
-    }
-
-    /// Returns the index of the log entry that stores a record's result.
-    pub(crate) fn result_entry(&self, offset: Offset) -> Option<RaftIndex> {
-        self.records.committed().results.get(offset).map(RaftIndex::new)
-    }
-
-    /// Checks whether a record is a dead letter that holds back later records with the same key.
-    pub(crate) fn is_blocking(&self, offset: Offset) -> bool {
-        self.records.get(offset).is_some_and(|record| record.state.phase == RecordPhase::Blocking)
-    }
-
-    /// Returns the first `count` offsets in `range` whose records may be in one of `states`. A listing then reads only
-    /// these from the log. If `member` is set, a record must also be held by a member with that member ID or client ID.
-    pub(crate) fn candidates(
-        &self,
-        range: Range<Offset>,
-        states: &[RecordState],
-        member: Option<&str>,
-        count: usize,
-    ) -> Vec<Offset> {
-        let wants = |any: &[RecordState]| {
-            any.iter().any(|state| if states.is_empty() { *state < RecordState::Done } else { states.contains(state) })
-        };
-        let tracked = self.records.tracked().range(range.start..).filter(|(_, record)| match (member, &record.lease) {
-            (Some(name), Some(lease)) => *lease.holder.member_id == *name || lease.holder.client_id == name,
-            (Some(_), None) => false,
-            (None, _) => states.is_empty() || record.is_pending || wants(&[state_of(record)]),
-        });
-        let mut found: BTreeSet<Offset> = tracked.map(|(offset, _)| *offset).take(count).collect();
-        if member.is_none() {
-            let listed =
-                |map: &OffsetMap| map.iter_from(range.start).map(|(offset, _)| offset).take(count).collect::<Vec<_>>();
-            let all_from = |from: Offset| (from.max(range.start).get()..range.end.get()).map(Offset::new).take(count);
-            if wants(&[RecordState::Available, RecordState::Delayed]) {
-                found.extend(
-                    listed(&self.records.committed().delayed).into_iter().chain(all_from(self.records.position())),
-                );
-            }
-            if wants(&[RecordState::Blocked]) {
-                found.extend(listed(&self.records.committed().blocked));
-            }
-            if wants(&[RecordState::Dead, RecordState::Cancelled, RecordState::Dropped]) {
-                found.extend(listed(&self.records.committed().endings));
-            }
-            if wants(&[RecordState::Done, RecordState::Skipped, RecordState::Forgotten]) {
-                found.extend(all_from(self.retention.log_start()));
-            }
-        }
-        found.into_iter().take_while(|offset| *offset < range.end).take(count).collect()
-    }
-
-    /// Lists the holder and delivery time of each acquired record.
-    pub(crate) fn leases(&self) -> impl Iterator<Item = (&Arc<str>, i64)> {
-        self.records.tracked().values().filter_map(|record| match record.state.phase {
-            RecordPhase::Locked { since_ms, .. } => Some((record.member_id()?, since_ms)),
-            _ => None,
-        })
-    }
-
-    /// Returns the offset of the oldest unsettled record, ignoring delayed ones. If there is none, returns the read
-    /// position.
-    pub(crate) fn oldest(&self) -> Offset {
-        let tracked = self.records.tracked().iter().find(|(_, record)| state_of(record) != RecordState::Delayed);
-        tracked.map_or(self.records.position(), |(offset, _)| self.records.position().min(*offset))
-    }
-
-    /// Counts the records below `end` by state. Iterates over all tracked records.
-    pub(crate) fn describe(&self, end: Offset) -> v1::QueuePartition {
-        let (summary, totals, unread) =
-            (self.records.committed(), self.records.committed().totals, self.records.unread(end));
-        let firsts = [self.records.tracked().keys().next().copied(), summary.delayed.first(), summary.blocked.first()];
-        let mut counts = v1::QueuePartition {
-            undelivered: unread,
-            unread,
-            delayed: summary.delayed.len() as u64,
-            blocked: summary.blocked.len() as u64,
-            accepted: totals.accepted,
-            expired: totals.expired,
-            cancelled: totals.cancelled,
-            duplicates: totals.duplicates,
-            missed: totals.missed,
-            compacted: totals.compacted,
-            first_unsettled_offset: firsts.into_iter().flatten().fold(self.records.position(), Offset::min).get(),
-            end_offset: end.get(),
-            state_bytes: (self.bytes().0 - summary.chunk_bytes()) as u64,
-            is_full: self.admission.is_full(&self.records, &self.policy, unread > 0),
-            next_due_ms: self.admission.next_delayed_ms(),
-            length: self.policy.length_bytes_max.map(|_| self.length.describe(&self.records)),
-            ..v1::QueuePartition::default()
-        };
-        for (offset, record) in self.records.tracked() {
-            counts.delayed -= u64::from(summary.delayed.get(*offset).is_some());
-            counts.blocked -= u64::from(summary.blocked.get(*offset).is_some());
-            match record.state.phase {
-                RecordPhase::Available if record.state.lock_id == 0 => counts.undelivered += 1,
-                RecordPhase::Available => counts.available += 1,
-                RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. } => counts.acquired += 1,
-                RecordPhase::Waiting { due_ms } if record.state.attempts == 0 => {
-                    counts.delayed += 1;
-                    counts.next_due_ms = Some(counts.next_due_ms.map_or(due_ms, |next_ms| next_ms.min(due_ms)));
-                }
-                RecordPhase::Waiting { .. } => counts.backoff += 1,
-                RecordPhase::Dead { .. } => counts.dead += 1,
-                RecordPhase::Blocking => {}
-            }
-        }
-        v1::QueuePartition { dead_letters: totals.dead.saturating_sub(counts.dead), ..counts }
-    }
-
     /// Returns the records, for questions about them.
     pub(crate) const fn records(&self) -> &RecordTable {
         &self.records
+    }
+
+    /// Returns a view for reports on records.
+    pub(crate) const fn status(&self) -> Status<'_> {
+        Status::new(&self.records, self.retention.log_start())
+    }
+
+    /// Counts the records below `end` by state, and reports the limits. Iterates over all tracked records.
+    pub(crate) fn describe(&self, end: Offset) -> v1::QueuePartition {
+        let counts = self.status().counts(end, self.admission.next_delayed_ms());
+        v1::QueuePartition {
+            state_bytes: (self.bytes().0 - self.records.committed().chunk_bytes()) as u64,
+            is_full: self.admission.is_full(&self.records, &self.policy, counts.unread > 0),
+            length: self.policy.length_bytes_max.map(|_| self.length.describe(&self.records)),
+            ..counts
+        }
     }
 }

@@ -71,7 +71,7 @@ pub async fn list(
     let range = Offset::new(request.from_offset)..request.to_offset.map_or(end, |to| end.min(Offset::new(to)));
     let (wanted, member) = (Arc::clone(&states), Some(request.member).filter(|member| !member.is_empty()));
     let candidates = move |led: &mut LedPartition| {
-        led.dispatcher.candidates(range, &wanted, member.as_deref(), RECORDS_PER_CALL_MAX + 1)
+        led.dispatcher.status().candidates(range, &wanted, member.as_deref(), RECORDS_PER_CALL_MAX + 1)
     };
     let candidates = queue.visit(candidates).await?;
     let read = move |reader: &RecordReader| {
@@ -82,8 +82,8 @@ pub async fn list(
     let select = move |led: &mut LedPartition| {
         let now = now(&led.reader.clock);
         let selected = found.into_iter().filter_map(|(offset, record)| {
-            let (status, failure) = led.dispatcher.status(offset, Some(&record.as_ref()?.terms), now);
-            let is_open = status.state() < RecordState::Done || led.dispatcher.is_blocking(offset);
+            let (status, failure) = led.dispatcher.status().record(offset, Some(&record.as_ref()?.terms), now);
+            let is_open = status.state() < RecordState::Done || led.dispatcher.status().is_blocking(offset);
             let is_wanted = if states.is_empty() { is_open } else { states.contains(&status.state()) };
             is_wanted.then_some((offset, record?, status, failure))
         });
@@ -160,7 +160,7 @@ pub async fn change(
             let apply_one = |(offset, terms): (Offset, Option<Terms>)| {
                 let kept = terms.as_ref().filter(|_| offset >= led.retained_from);
                 let changed = led.dispatcher.change(offset, action, kept, may_grow);
-                (changed, offset, terms, led.dispatcher.original(offset).filter(|_| follows_duplicates))
+                (changed, offset, terms, led.dispatcher.status().original(offset).filter(|_| follows_duplicates))
             };
             let outcomes: Vec<_> = left.into_iter().map(apply_one).collect();
             let later = outcomes.iter().find(|(changed, ..)| *changed == Changed::Later);
@@ -249,9 +249,15 @@ pub async fn wait(
         readable::<DescribeTopic>(node, access, &found)?;
         let terms = queue.terms(vec![offset]).await?.pop().and_then(|(_, terms)| terms);
         let look = move |led: &mut LedPartition| {
-            let (status, failure) = led.dispatcher.status(offset, terms.as_ref(), now(&led.reader.clock));
+            let (status, failure) = led.dispatcher.status().record(offset, terms.as_ref(), now(&led.reader.clock));
             let changed = (status.state() < RecordState::Done && Instant::now() < deadline).then(|| led.watch(offset));
-            (status, failure, led.dispatcher.result_entry(offset), led.dispatcher.original(offset), changed)
+            (
+                status,
+                failure,
+                led.dispatcher.status().result_entry(offset),
+                led.dispatcher.status().original(offset),
+                changed,
+            )
         };
         match queue.visit(look).await? {
             (.., Some(original), _) => offset = original,

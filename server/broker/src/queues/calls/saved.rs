@@ -27,7 +27,8 @@ pub async fn export(
         let read_offset = request.read_offset.map_or(led.dispatcher.records().position(), Offset::new);
         // A new leader, or a seek back, can put the queue behind. It then cannot tell which of the records below `read_offset` are settled.
         let is_known = read_offset <= led.dispatcher.records().position();
-        let mut records = led.dispatcher.export(Offset::new(request.from_offset), read_offset, PAGE_RECORDS + 1);
+        let mut records =
+            led.dispatcher.status().export(Offset::new(request.from_offset), read_offset, PAGE_RECORDS + 1);
         let next_offset = records.get(PAGE_RECORDS).map(|record| record.offset);
         records.truncate(PAGE_RECORDS);
         is_known.then_some(v1::ExportQueueResponse { read_offset: read_offset.get(), records, next_offset })

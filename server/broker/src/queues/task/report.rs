@@ -38,7 +38,7 @@ impl QueueTask {
             let held_back = led.high_watermark().get().saturating_sub(counts.end_offset);
             (counts.unread, counts.undelivered) = (counts.unread + held_back, counts.undelivered + held_back);
             ends.push((*number, counts.end_offset, counts.end_offset + held_back));
-            for (member_id, since_ms) in led.dispatcher.leases() {
+            for (member_id, since_ms) in led.dispatcher.status().leases() {
                 let Some(member) = members.get_mut(member_id) else { continue };
                 (member.acquired, member.held_ms) = (member.acquired + 1, member.held_ms.max(now.ms_since(since_ms)));
             }
@@ -78,7 +78,7 @@ impl QueueTask {
                 report.described.read_fault = led.activity.read_fault.clone().or(report.described.read_fault);
             }
             report.described.partitions.push(counts);
-            report.oldest.push((led.reader.clone(), led.dispatcher.oldest()));
+            report.oldest.push((led.reader.clone(), led.dispatcher.status().oldest()));
         }
         report.described.members = members.into_values().collect();
         self.is_reported = true;

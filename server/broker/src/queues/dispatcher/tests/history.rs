@@ -341,7 +341,7 @@ impl History {
             }
             model.copy_dead(usize::MAX, true);
             for offset in model.leader.stored().unsettled.keys() {
-                if model.leader.dispatcher.is_blocking(*offset) {
+                if model.leader.dispatcher.status().is_blocking(*offset) {
                     model.change(offset.get(), pick(&mut self.rng, &[Settle, Redrive]));
                     model.change(offset.get(), Settle);
                 }

@@ -314,7 +314,7 @@ impl Leader {
     }
 
     pub(super) fn status(&self, offset: u64) -> v1::RecordStatus {
-        self.dispatcher.status(at(offset), self.queued(offset).map(|record| record.terms).as_ref(), self.now).0
+        self.dispatcher.status().record(at(offset), self.queued(offset).map(|record| record.terms).as_ref(), self.now).0
     }
 
     pub(super) fn states(&self) -> Vec<RecordState> {

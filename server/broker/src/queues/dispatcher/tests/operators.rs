@@ -26,8 +26,8 @@ fn counts_and_listings_show_every_state() {
     let counts = leader.counts();
     assert_eq!([counts.acquired, counts.backoff, counts.blocked, counts.delayed, counts.unread], [1; 5]);
     assert_eq!((counts.undelivered, leader.status(1).blocks), (2, 1));
-    assert_eq!(leader.dispatcher.candidates(at(0)..at(6), &[Backoff, Blocked], None, 9), [at(1), at(2)]);
-    assert_eq!(leader.dispatcher.candidates(at(0)..at(6), &[], Some("a"), 9), [at(0)]);
+    assert_eq!(leader.dispatcher.status().candidates(at(0)..at(6), &[Backoff, Blocked], None, 9), [at(1), at(2)]);
+    assert_eq!(leader.dispatcher.status().candidates(at(0)..at(6), &[], Some("a"), 9), [at(0)]);
 }
 
 #[test]

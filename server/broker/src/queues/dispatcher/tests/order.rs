@@ -144,7 +144,10 @@ fn a_message_id_is_delivered_once_within_its_window_also_over_a_failover() {
         leader.produce("", &[(MESSAGE_ID, 8)]);
     }
     assert_eq!((leader.drain(), leader.counts().duplicates), (vec![4], 2));
-    assert_eq!((leader.status(3).state(), leader.dispatcher.original(at(3))), (RecordState::Dropped, Some(at(1))));
+    assert_eq!(
+        (leader.status(3).state(), leader.dispatcher.status().original(at(3))),
+        (RecordState::Dropped, Some(at(1)))
+    );
     assert_eq!(leader.stored().message_ids.len(), 1);
     leader.pass(10_001);
     leader.clean_up(CleanUp::default());

@@ -18,8 +18,8 @@ fn an_imported_queue_goes_on_where_the_exported_one_was() {
     old.change(6, RecordAction::Cancel);
     old.commit();
     let read_offset = old.dispatcher.records().position();
-    let mut saved = old.dispatcher.export(at(0), read_offset, 2);
-    saved.extend(old.dispatcher.export(at(saved[1].offset + 1), read_offset, 100));
+    let mut saved = old.dispatcher.status().export(at(0), read_offset, 2);
+    saved.extend(old.dispatcher.status().export(at(saved[1].offset + 1), read_offset, 100));
 
     let mut new = Leader::new("order=key paused=restoring", &[]);
     (new.log, new.log_end) = (old.log.clone(), old.log_end);

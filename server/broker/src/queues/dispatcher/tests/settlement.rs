@@ -281,7 +281,8 @@ fn large_results_take_several_changes_and_are_found_until_they_expire() {
     assert_eq!(leader.commit().unwrap().1, [5, 4, 3, 2]);
     assert_eq!((leader.stored().unsettled.len(), leader.run()), (2, vec![1, 0]));
     leader.fail_over();
-    let entries = |leader: &Leader| [0, 5].map(|offset| leader.dispatcher.result_entry(at(offset)).map(RaftIndex::get));
+    let entries =
+        |leader: &Leader| [0, 5].map(|offset| leader.dispatcher.status().result_entry(at(offset)).map(RaftIndex::get));
     assert_eq!(entries(&leader), [Some(2), Some(1)]);
     leader.clean_up(CleanUp { results_before: RaftIndex::new(2), ..CleanUp::default() });
     leader.run();
