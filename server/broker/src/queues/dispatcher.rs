@@ -11,7 +11,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_proto::api::v1::{self, RecordAction};
 use tidelog_proto::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex};
 use tidelog_raft::metadata::QueuePolicy;
@@ -37,9 +36,11 @@ mod lost_time;
 mod message_ids;
 mod now;
 mod obstacle;
+mod operators;
 mod records;
 mod retention;
 mod retries;
+mod settlement;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -58,11 +59,13 @@ pub(crate) use lost_time::LostTime;
 use message_ids::MessageIds;
 pub(crate) use now::Now;
 use obstacle::{Candidate, Obstacle};
+pub(crate) use operators::Changed;
 pub(crate) use records::DeadRecord;
 use records::{LockTimer, RecordTable, Timeout};
 pub(crate) use retention::CleanUp;
 use retention::Retention;
 use retries::{Backoff, FailedAttempt};
+pub(crate) use settlement::{Outcome, Settled};
 use status::Status;
 use transactions::{EndedTransaction, Transactions};
 
@@ -97,58 +100,6 @@ pub(crate) struct Dispatcher {
     changes: PendingChanges,
 
     dead_letters: DeadLetters,
-}
-
-/// The outcome of a delivery, as reported by the member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    Accept {
-        result: Option<Bytes>,
-    },
-    Retry {
-        delay: Option<Duration>,
-        reason: Option<Arc<str>>,
-    },
-    Release,
-    /// A release of a record that no application has seen. The delivery does not count.
-    Unseen,
-    Snooze {
-        delay: Duration,
-    },
-    Reject {
-        reason: Option<Arc<str>>,
-    },
-}
-
-/// The dispatcher's answer when a member reports the outcome of a delivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Settled {
-    /// The outcome will be durable once the current [`Dispatcher::ticket`] is committed.
-    Pending {
-        /// The time since the delivery, if the record was still locked.
-        held_ms: Option<u64>,
-    },
-    /// An earlier decision about the record is not committed yet. The caller must retry after that commit.
-    Later,
-    /// An outcome for this delivery has already been committed.
-    Already,
-    /// The lock is not valid.
-    Refused,
-}
-
-/// The result of an action on a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Changed {
-    /// The change will be durable once the current [`Dispatcher::ticket`] is committed.
-    Yes,
-    No,
-    /// The record has a pending decision, waits for the end of a transaction, or its dead letter is being written.
-    /// Repeat the action afterwards.
-    Later,
-    /// The log no longer has the record.
-    Missing,
-    /// The queue is at its size limit, and cannot keep state for another record.
-    Full,
 }
 
 /// Upper bounds on how much state one record and one message ID need, each as (encoded bytes, bytes in memory).
@@ -516,36 +467,16 @@ impl Dispatcher {
         now: Now,
     ) -> Settled {
         self.adopt(offset, lock_id, holder, now);
-        let is_accept = matches!(outcome, Outcome::Accept { .. });
         let Some(record) = self.records.get(offset) else {
-            // The confirmation of a reject promises a dead letter, which an accepted record does not have.
-            let is_reject = matches!(outcome, Outcome::Reject { .. });
-            let is_settled = match self.records.committed().ending(offset) {
-                Some(Ending::Accepted) => !is_reject,
-                Some(_) => !is_accept,
-                None if is_reject && offset >= self.records.committed().known_from => false,
-                None => offset < self.records.position() && !self.records.is_parked(offset),
-            };
-            let is_repeated = is_settled && self.locks.may_be_latest(lock_id);
+            let is_repeated =
+                settlement::has_ended_as(&self.records, offset, &outcome) && self.locks.may_be_latest(lock_id);
             return if is_repeated { Settled::Already } else { Settled::Refused };
         };
-        if record.is_pending {
-            return Settled::Later;
-        }
-        let is_foreign = record.member_id().is_some_and(|member_id| *member_id != holder.member_id);
-        if lock_id == 0 || record.state.lock_id != lock_id || is_foreign {
-            return Settled::Refused;
-        }
-        let held_ms = match (record.state.phase, &outcome) {
-            (RecordPhase::Locked { since_ms, .. }, _) => Some(now.ms_since(since_ms)),
-            (RecordPhase::Dead { .. } | RecordPhase::Blocking, Outcome::Accept { .. })
-            | (RecordPhase::InTransaction { .. }, _) => return Settled::Refused,
-            // The lock has ended, but the record has not been redelivered, so the member's outcome still counts.
-            (RecordPhase::Available | RecordPhase::Waiting { .. }, Outcome::Accept { .. } | Outcome::Reject { .. }) => {
-                None
-            }
-            _ => return Settled::Already,
+        let held_ms = match settlement::check(record, lock_id, holder, &outcome, now) {
+            Settled::Pending { held_ms } => held_ms,
+            answer => return answer,
         };
+
         let has_survived = held_ms.is_some() && outcome != Outcome::Unseen && record.has_losses();
         let attempt =
             |cause, reason, delay| FailedAttempt { cause, member: Some(Arc::clone(&holder.member_id)), reason, delay };
@@ -570,6 +501,7 @@ impl Dispatcher {
             Outcome::Reject { reason } if held_ms.is_none() => self.dead_letter(offset, FailureCause::Rejected, reason),
             Outcome::Reject { reason } => self.fail(offset, attempt(FailureCause::Rejected, reason, None), now),
         }
+
         if has_survived {
             self.records.clear_losses(offset);
         }
@@ -785,7 +717,7 @@ impl Dispatcher {
         if record.is_pending {
             return Settled::Later;
         }
-        if record.state.lock_id != lock_id || record.member_id().is_some_and(|member| *member != holder.member_id) {
+        if !record.has_lock(lock_id, holder) {
             return Settled::Refused;
         }
         match record.state.phase {
@@ -1082,15 +1014,10 @@ impl Dispatcher {
         if self.records.is_in_transaction(offset) {
             return Changed::Later;
         }
+
         if phase.is_none() {
-            let is_new = offset >= self.records.position() && self.records.committed().ending(offset).is_none();
-            let is_unsettled =
-                self.records.is_parked(offset) || (is_new && terms.is_some_and(|terms| !terms.is_excluded));
-            if !is_unsettled {
-                return Changed::No;
-            }
-            if !has_room && (is_new || action == RecordAction::DeadLetter) {
-                return Changed::Full;
+            if let Err(answer) = operators::check_untracked(&self.records, offset, action, terms, has_room) {
+                return answer;
             }
             if !self.records.unpark(offset) {
                 self.length.remove_unread(offset, terms.map_or(0, |terms| terms.value_bytes));
@@ -1119,26 +1046,14 @@ impl Dispatcher {
         Changed::Yes
     }
 
+    /// Makes a record deliverable again with fresh attempts; only a dead one if `only_dead`.
     fn reset(&mut self, offset: Offset, only_dead: bool, terms: Option<&Terms>, has_room: bool) -> Changed {
+        let order = match operators::check_reset(&self.records, &self.retention, offset, only_dead, terms) {
+            Ok(order) => order,
+            Err(answer) => return answer,
+        };
+
         let phase = self.records.get(offset).map(|record| record.state.phase);
-        let applies = match (phase, self.records.committed().ending(offset)) {
-            (Some(RecordPhase::Locked { .. } | RecordPhase::InTransaction { .. }), _) => false,
-            (Some(RecordPhase::Blocking), _) | (None, Some(Ending::Dead { .. })) => true,
-            (Some(_), _) | (None, Some(_)) => !only_dead,
-            (None, None) if self.records.is_parked(offset) => {
-                !only_dead && self.records.committed().delayed.get(offset).is_some()
-            }
-            (None, None) if offset >= self.records.position() => false,
-            (None, None) if only_dead => offset < self.records.committed().known_from.max(self.retention.log_start()),
-            (None, None) => terms.is_none_or(|terms| !terms.is_excluded),
-        };
-        let order = match terms {
-            _ if !applies => return Changed::No,
-            Some(terms) if !self.retention.demands(offset) && !self.retention.has_deleted(offset) => {
-                terms.order.reset()
-            }
-            _ => return Changed::Missing,
-        };
         match phase {
             None if !has_room => return Changed::Full,
             None => self.track(offset, UnsettledRecord { order, ..UnsettledRecord::default() }),
