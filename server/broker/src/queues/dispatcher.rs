@@ -5,6 +5,16 @@
 //! state of one record, and takes effect once it is committed. While a record has an uncommitted decision, further
 //! requests for that record must wait and be retried. If a commit fails, the dispatcher is discarded instead of rolled
 //! back.
+//!
+//! [`Dispatcher`] only coordinates: it asks the owners of the state, and applies their answers in the right order.
+//!
+//! - `records`: the unsettled records, and which one is next. `status` reports on them
+//! - `changes`: the decisions that wait for their commit
+//! - `locks`, `holder`: lock IDs, and the members that hold locks
+//! - `admission`: how many records are read or woken. `message_ids` finds the duplicates among them
+//! - `expiry`, `lost_time`, `length`, `retention`: when a record must leave undelivered. `obstacle` names the reasons
+//! - `settlement`, `retries`, `operators`: what a member's outcome or an operator's action means
+//! - `dead_letters`, `transactions`: records that wait for a write elsewhere
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -69,6 +79,13 @@ pub(crate) use settlement::{Outcome, Settled};
 use status::Status;
 use transactions::{EndedTransaction, Transactions};
 
+/// Upper bounds on the state of one tracked record, one message ID and the size of one blocked record.
+const RECORD_ENCODED_BYTES: usize = 64;
+const RECORD_MEMORY_BYTES: usize = 384;
+const MESSAGE_ID_ENCODED_BYTES: usize = 40;
+const MESSAGE_ID_MEMORY_BYTES: usize = 128;
+const PARKED_SIZE_MEMORY_BYTES: usize = 64;
+
 /// What a new dispatcher must know besides the replicated state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Takeover {
@@ -84,50 +101,41 @@ pub(crate) struct Takeover {
 /// Decides which records of one partition are delivered to the members of one queue, and tracks each delivery.
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
-    takeover: Takeover,
+    queue: QueueNumber,
     policy: Arc<QueuePolicy>,
-    retention: Retention,
-    backoff: Backoff,
     records: RecordTable,
-    length: LengthLimit,
+    changes: PendingChanges,
+    locks: Locks,
     admission: Admission,
     message_ids: MessageIds,
     expiry: Expiry,
-    transactions: Transactions,
-
-    locks: Locks,
-
-    changes: PendingChanges,
-
+    length: LengthLimit,
+    retention: Retention,
+    backoff: Backoff,
     dead_letters: DeadLetters,
+    transactions: Transactions,
 }
-
-/// Upper bounds on how much state one record and one message ID need, each as (encoded bytes, bytes in memory).
-const RECORD_BYTES: (usize, usize) = (64, 384);
-const MESSAGE_ID_BYTES: (usize, usize) = (40, 128);
-
-/// The memory for the size of a blocked record.
-const PARKED_SIZE_BYTES: usize = 64;
 
 impl Dispatcher {
     /// Creates a dispatcher that resumes from the queue's committed state.
     pub(crate) fn new(takeover: Takeover, state: &QueueState, policy: Arc<QueuePolicy>, now: Now) -> Self {
         let summary = &state.summary;
         let mut dispatcher = Self {
-            takeover,
+            queue: takeover.queue,
             policy,
-            retention: Retention::default(),
-            backoff: Backoff::new(takeover.jitter_seed),
             records: RecordTable::new(summary.clone()),
-            length: LengthLimit::default(),
+            changes: PendingChanges::new(summary.frontier),
+            locks: Locks::new(&takeover, state, now),
             admission: Admission::new(summary),
             message_ids: state.message_ids.iter().copied().collect(),
             expiry: Expiry::default(),
-            transactions: Transactions::default(),
-            locks: Locks::new(&takeover, state, now),
-            changes: PendingChanges::new(summary.frontier),
+            length: LengthLimit::default(),
+            retention: Retention::default(),
+            backoff: Backoff::new(takeover.jitter_seed),
             dead_letters: DeadLetters::new(summary),
+            transactions: Transactions::default(),
         };
+
         for (offset, record) in &state.unsettled {
             dispatcher.track(*offset, *record);
             dispatcher.enter(*offset, now);
@@ -135,10 +143,12 @@ impl Dispatcher {
                 dispatcher.transactions.add(producer_id, *offset);
             }
         }
+
         for (offset, order) in summary.blocked.iter() {
             dispatcher.records.restore_blocked(offset, RecordOrder::from_bits(order));
             dispatcher.unblock(RecordOrder::from_bits(order), now);
         }
+
         dispatcher.records.size_blocked(&dispatcher.policy);
         dispatcher
     }
@@ -159,7 +169,7 @@ impl Dispatcher {
     }
 
     pub(crate) fn queue(&self) -> QueueNumber {
-        self.takeover.queue
+        self.queue
     }
 
     /// Returns the last lock ID that was issued, so that the next dispatcher on this broker does not reuse it.
@@ -178,17 +188,9 @@ impl Dispatcher {
         let lock = self.locks.oldest_uncommitted().map(|lock| lock.commit_due());
         let delayed = self.admission.next_delayed_ms().filter(|ms| *ms > now.ms).map(|ms| now.wake_at(ms));
         let commit = self.changes.commit_due().filter(|due| *due > now.instant);
-        [
-            timer,
-            lock,
-            self.locks.paused_until(),
-            delayed,
-            commit,
-            self.expiry.next_due(&self.records, &self.policy, now),
-        ]
-        .into_iter()
-        .flatten()
-        .min()
+        let expiry = self.expiry.next_due(&self.records, &self.policy, now);
+
+        [timer, lock, self.locks.paused_until(), delayed, commit, expiry].into_iter().flatten().min()
     }
 
     /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
@@ -239,8 +241,9 @@ impl Dispatcher {
     /// Marks a record for the dead-letter topic, without counting a failed delivery attempt.
     fn dead_letter(&mut self, offset: Offset, cause: FailureCause, reason: Option<Arc<str>>) {
         let Some(state) = self.records.get(offset).map(|record| record.state) else { return };
-        let (attempts, previous) = (state.attempts, state.last_failure);
-        let failure = Failure { offset, attempts, cause, member: None, reason, previous };
+
+        let failure =
+            Failure { offset, attempts: state.attempts, cause, member: None, reason, previous: state.last_failure };
         let phase = self.dead_letters.next_phase(cause);
         self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..state }, Some(Box::new(failure))));
     }
@@ -331,6 +334,7 @@ impl Dispatcher {
         if self.records.cache().is_full() {
             self.records.cache_mut().clear();
         }
+
         for (offset, record) in records {
             let known = self.records.get(offset);
             if known.is_some_and(|known| known.state.phase == RecordPhase::Available && !known.is_pending) {
@@ -405,6 +409,7 @@ impl Dispatcher {
         Some(Obstacle::NotDue(due_ms.min(expires_ms.unwrap_or(due_ms))))
     }
 
+    /// Decides what becomes of a record that cannot be delivered now.
     fn hold_back(&mut self, offset: Offset, obstacle: Obstacle, now: Now) {
         // The compact map of delayed records stores no key, lock ID or failures. So a record can be parked there only
         // if it has none of these.
@@ -472,6 +477,7 @@ impl Dispatcher {
                 settlement::has_ended_as(&self.records, offset, &outcome) && self.locks.may_be_latest(lock_id);
             return if is_repeated { Settled::Already } else { Settled::Refused };
         };
+
         let held_ms = match settlement::check(record, lock_id, holder, &outcome, now) {
             Settled::Pending { held_ms } => held_ms,
             answer => return answer,
@@ -510,11 +516,11 @@ impl Dispatcher {
 
     /// Releases the records of a member, except those in `kept`.
     pub(crate) fn release_all(&mut self, holder: &Holder, kept: &BTreeSet<Offset>) {
-        self.records
-            .held_by(holder)
-            .into_iter()
-            .filter(|offset| !kept.contains(offset))
-            .for_each(|offset| self.release(offset));
+        for offset in self.records.held_by(holder) {
+            if !kept.contains(&offset) {
+                self.release(offset);
+            }
+        }
     }
 
     /// Prepares a leadership transfer: pauses deliveries until `until` and commits all locks, so that the next leader
@@ -586,6 +592,7 @@ impl Dispatcher {
         if !self.locks.may_be_inherited(offset, lock_id) {
             return;
         }
+
         let is_cancelled = match self.records.get(offset) {
             Some(record) if record.is_pending || record.state.lock_id >= lock_id => return,
             Some(record) => match record.state.phase {
@@ -594,9 +601,7 @@ impl Dispatcher {
                 RecordPhase::Available | RecordPhase::Waiting { .. } => false,
             },
             None => {
-                let is_new = offset >= self.records.position()
-                    && self.records.committed().ending(offset).is_none()
-                    && !self.records.is_parked(offset);
+                let is_new = offset >= self.records.position() && !self.records.is_parked_or_ended(offset);
                 if !is_new || self.records.in_progress() >= 2 * self.policy.unsettled_max {
                     return;
                 }
@@ -604,6 +609,7 @@ impl Dispatcher {
                 false
             }
         };
+
         self.notify(offset, false);
         let phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled, is_detached: holder.is_detached };
         self.records.adopt(offset, lock_id, phase);
@@ -673,12 +679,10 @@ impl Dispatcher {
         // A member that reports starts may run further records from other brokers.
         let holds_one = holds_one && !holder.reports_starts;
         // Judge all records first: ending the delivery of one isolated record changes which one is current.
-        let judged = self
-            .records
-            .held_by(holder)
-            .into_iter()
-            .map(|offset| (offset, holds_one || self.records.is_isolated(offset)));
-        for (offset, is_to_blame) in judged.collect::<Vec<_>>() {
+        let held = self.records.held_by(holder).into_iter();
+        let judged: Vec<_> = held.map(|offset| (offset, holds_one || self.records.is_isolated(offset))).collect();
+
+        for (offset, is_to_blame) in judged {
             self.end_unreported(offset, FailureCause::MemberLost, is_to_blame, now);
         }
     }
@@ -720,6 +724,7 @@ impl Dispatcher {
         if !record.has_lock(lock_id, holder) {
             return Settled::Refused;
         }
+
         match record.state.phase {
             RecordPhase::InTransaction { producer_id: other, .. } if other == producer_id => Settled::Already,
             // A pending seek is about to revoke the lock.
@@ -768,9 +773,8 @@ impl Dispatcher {
     ///
     /// Any commit proves both, because a change applies to one version only.
     pub(crate) fn fence(&mut self, stored_version: u64) {
-        if self.changes.is_empty()
-            && (!self.changes.has_committed() || self.records.committed().version != stored_version)
-        {
+        let is_proven = self.changes.has_committed() && self.records.committed().version == stored_version;
+        if !is_proven && self.changes.is_empty() {
             self.changes.force_commit();
         }
     }
@@ -794,7 +798,7 @@ impl Dispatcher {
 
         let QueueSummary { version, frontier, .. } = *self.records.committed();
         let mut change = QueueChange {
-            queue: self.takeover.queue,
+            queue: self.queue,
             version,
             frontier,
             seek: (version == 0).then_some(Seek { offset: frontier, last_lock: 0 }),
@@ -910,7 +914,7 @@ impl Dispatcher {
         self.expiry.note_reading(is_ready, has_unread);
     }
 
-    /// Drops or dead-letters a record that has expired by the given time.
+    /// Drops or dead-letters an expired record. The `ConfirmedTime` proves that a majority agrees with the clock.
     fn expire(&mut self, offset: Offset, _: ConfirmedTime) {
         if self.policy.drops_expired {
             self.end(offset, Ending::Expired);
@@ -1006,6 +1010,7 @@ impl Dispatcher {
         {
             return Changed::Later;
         }
+
         let has_room = may_grow && admission::has_operator_room(&self.records, &self.policy);
         let phase = known.map(|known| known.state.phase);
         if matches!(action, RecordAction::Reset | RecordAction::Redrive) {
@@ -1024,6 +1029,7 @@ impl Dispatcher {
                 self.track(offset, UnsettledRecord::default());
             }
         }
+
         match (action, phase) {
             (RecordAction::DeadLetter, Some(RecordPhase::Blocking)) => return Changed::No,
             (_, Some(RecordPhase::Blocking)) => self.end_dead(offset),
@@ -1060,6 +1066,7 @@ impl Dispatcher {
             Some(_) => self.records.learn_order(offset, order),
         }
         let Some(order) = self.records.mark_reset(offset) else { return Changed::No };
+
         // The reset record must wait for its turn if other records with its key are unsettled. This holds even for a
         // blocking dead letter: an operator may have dead-lettered it while another record with the key was in
         // progress.
@@ -1094,7 +1101,9 @@ impl Dispatcher {
 
     /// Settles the dead records with a number below `end`: they are in the dead-letter topic, or there is none.
     pub(crate) fn settle_dead_letters(&mut self, end: u64) {
-        for offset in self.records.dead_offsets().range(..end).map(|(_, offset)| *offset).collect::<Vec<_>>() {
+        let written: Vec<Offset> = self.records.dead_offsets().range(..end).map(|(_, offset)| *offset).collect();
+
+        for offset in written {
             let has_key = self.records.get(offset).is_some_and(|record| record.state.order.key().is_some());
             let may_have_key = self.policy.orders_by_key && offset >= self.records.position();
             if (has_key || may_have_key) && self.policy.blocks_on_dead_letter {
@@ -1107,18 +1116,15 @@ impl Dispatcher {
 
     /// Settles the dead records that retention has deleted as missed. Call this when they cannot be copied.
     pub(crate) fn miss_deleted_dead(&mut self) {
-        for offset in self
-            .records
-            .dead_offsets()
-            .values()
-            .copied()
-            .filter(|offset| self.retention.has_deleted(*offset))
-            .collect::<Vec<_>>()
-        {
+        let dead = self.records.dead_offsets().values().copied();
+        let deleted: Vec<Offset> = dead.filter(|offset| self.retention.has_deleted(*offset)).collect();
+
+        for offset in deleted {
             self.end(offset, Ending::Missed);
         }
     }
 
+    /// Decides that a dead record is settled.
     fn end_dead(&mut self, offset: Offset) {
         let last_failure = self.records.get(offset).and_then(|record| record.state.last_failure);
         self.end(offset, Ending::Dead { last_failure: last_failure.unwrap_or_default() });
@@ -1135,6 +1141,7 @@ impl Dispatcher {
         self.writer().or(self.dead_letters.new_writer()).is_none()
     }
 
+    /// Chooses another producer ID and target partition for dead letters, and has that choice committed.
     pub(crate) fn set_writer(&mut self, writer: DeadLetterWriter) {
         self.dead_letters.replace_writer(writer);
         self.changes.force_commit();
@@ -1143,9 +1150,8 @@ impl Dispatcher {
     /// Forgets the oldest message IDs if the IDs outnumber the unsettled records. Call this when the state's size limit
     /// prevents further reads. Otherwise the IDs alone would stall the queue until they expire.
     pub(crate) fn make_room(&mut self) {
-        let unsettled = self.records.tracked().len()
-            + self.records.committed().delayed.len()
-            + self.records.committed().blocked.len();
+        let committed = self.records.committed();
+        let unsettled = self.records.tracked().len() + committed.delayed.len() + committed.blocked.len();
         if unsettled < self.message_ids.len() && self.records.available().len() == 0 && self.changes.is_empty() {
             self.message_ids.forget_oldest();
             self.changes.advance_frontier(self.records.position(), 0);
@@ -1158,6 +1164,7 @@ impl Dispatcher {
         if demands.is_abandoned {
             self.miss_below(demands.evict_below);
         }
+
         // Expire message IDs by the clock only if the queue has read the whole log, or needs the space. Otherwise an
         // old ID may still be needed to detect a duplicate among the unread records.
         let may_forget = self.records.position() >= demands.high_watermark || demands.is_full;
@@ -1169,10 +1176,10 @@ impl Dispatcher {
         let endings_below = if demands.is_full { committed.frontier } else { self.retention.log_start() };
         let forgets_history = self.changes.forget_history(committed, endings_below, demands.results_before);
 
-        let next_tracked = self.records.tracked().range(self.records.committed().frontier..).next();
+        let next_tracked = self.records.tracked().range(committed.frontier..).next();
         let frontier = next_tracked.map_or(self.records.position(), |(offset, _)| self.records.position().min(*offset));
         let forgets = forgets_history || self.message_ids.has_forgotten();
-        if forgets || frontier > self.records.committed().frontier {
+        if forgets || frontier > committed.frontier {
             self.changes.advance_frontier(frontier, 0);
         }
     }
@@ -1220,23 +1227,22 @@ impl Dispatcher {
         if saved.is_settled {
             return self.change(offset, RecordAction::Settle, terms, may_grow);
         }
-        let has_state = self.records.is_tracked(offset) || self.records.is_parked(offset);
-        if has_state
-            || offset >= self.records.committed().known_from
-            || self.records.committed().ending(offset).is_some()
-        {
+
+        if self.records.has_state(offset) || offset >= self.records.committed().known_from {
             return Changed::No;
         }
         let Some(terms) = terms.filter(|_| !self.retention.has_deleted(offset)) else { return Changed::Missing };
         if !may_grow || !admission::has_operator_room(&self.records, &self.policy) {
             return Changed::Full;
         }
+
         let order = if saved.is_reset { terms.order.reset() } else { terms.order };
         let mut state = UnsettledRecord { order, attempts: saved.attempts, ..UnsettledRecord::default() };
         if saved.attempts > 0 || saved.due_ms.is_some() {
             // As after a reset, no member holds this lock ID. It keeps the record from being parked without its state.
             state.lock_id = self.locks.next_id();
         }
+
         let is_blocked = self.records.keys().is_busy(order);
         self.track(offset, state);
         if is_blocked {
@@ -1254,15 +1260,16 @@ impl Dispatcher {
     /// Returns upper bounds on the size of the queue's state, as (encoded bytes, bytes in memory). The encoded size
     /// includes the records that are not committed yet.
     pub(crate) fn bytes(&self) -> (usize, usize) {
-        let (maps, records, ids) =
-            (self.records.committed().bytes(), self.records.tracked().len(), self.message_ids.len());
-        let encoded = maps + records * RECORD_BYTES.0 + ids * MESSAGE_ID_BYTES.0;
-        let for_limits =
-            self.length.id_count() * MESSAGE_ID_BYTES.1 + self.records.sizes().parked().len() * PARKED_SIZE_BYTES;
-        (
-            encoded,
-            for_limits + maps + records * RECORD_BYTES.1 + ids * MESSAGE_ID_BYTES.1 + self.records.cache().bytes(),
-        )
+        let maps = self.records.committed().bytes();
+        let records = self.records.tracked().len();
+        let ids = self.message_ids.len();
+        let encoded = maps + records * RECORD_ENCODED_BYTES + ids * MESSAGE_ID_ENCODED_BYTES;
+
+        let for_ids = (ids + self.length.id_count()) * MESSAGE_ID_MEMORY_BYTES;
+        let for_sizes = self.records.sizes().parked().len() * PARKED_SIZE_MEMORY_BYTES;
+        let memory = maps + records * RECORD_MEMORY_BYTES + for_ids + for_sizes + self.records.cache().bytes();
+
+        (encoded, memory)
     }
 
     /// Returns the records, for questions about them.

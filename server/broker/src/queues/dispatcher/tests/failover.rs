@@ -111,7 +111,7 @@ fn a_leader_that_cannot_commit_stops_delivering() {
 #[test]
 fn lock_ids_increase_after_a_leader_that_has_used_several_blocks() {
     let mut leader = Leader::new("", &[""]);
-    leader.take_over(leader.dispatcher.takeover.epoch, leader.dispatcher.last_lock() + 3 * LOCK_BLOCK);
+    leader.take_over(leader.takeover.epoch, leader.dispatcher.last_lock() + 3 * LOCK_BLOCK);
     leader.pass(1000);
     let first = leader.process(Outcome::Release);
     leader.fail_over();

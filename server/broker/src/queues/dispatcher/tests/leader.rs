@@ -41,6 +41,7 @@ pub(super) struct Delivery {
 /// The leader of a partition with one queue.
 pub(super) struct Leader {
     pub(super) dispatcher: Dispatcher,
+    pub(super) takeover: Takeover,
     /// The partition's records by offset. Each record's timestamp also serves as its append time.
     pub(super) log: BTreeMap<u64, Record>,
     pub(super) log_start: u64,
@@ -92,6 +93,7 @@ impl Leader {
         let takeover = Takeover { queue, epoch, last_lock: 0, delivered_end: Offset::ZERO, jitter_seed: 1 };
         Self {
             dispatcher: Dispatcher::new(takeover, &QueueState::default(), policy, now),
+            takeover,
             log: BTreeMap::new(),
             log_start: 0,
             log_end: 0,
@@ -119,7 +121,7 @@ impl Leader {
     }
 
     pub(super) fn stored(&self) -> Arc<QueueState> {
-        self.replicated.get(self.dispatcher.takeover.queue).cloned().unwrap_or_default()
+        self.replicated.get(self.dispatcher.queue()).cloned().unwrap_or_default()
     }
 
     pub(super) fn queued(&self, offset: u64) -> Option<QueuedRecord> {
@@ -221,17 +223,18 @@ impl Leader {
 
     /// Replaces the leader. Everything that is not committed is lost.
     pub(super) fn fail_over(&mut self) {
-        self.take_over(LeaderEpoch::new(self.dispatcher.takeover.epoch.get() + 1), 0);
+        self.take_over(LeaderEpoch::new(self.takeover.epoch.get() + 1), 0);
     }
 
     /// Replaces the dispatcher, while the leader stays the same.
     pub(super) fn resume(&mut self) {
-        self.take_over(self.dispatcher.takeover.epoch, self.dispatcher.last_lock());
+        self.take_over(self.takeover.epoch, self.dispatcher.last_lock());
     }
 
     pub(super) fn take_over(&mut self, epoch: LeaderEpoch, last_lock: u64) {
-        let takeover = Takeover { epoch, last_lock, delivered_end: at(self.log_end), ..self.dispatcher.takeover };
+        let takeover = Takeover { epoch, last_lock, delivered_end: at(self.log_end), ..self.takeover };
         self.dispatcher = Dispatcher::new(takeover, &self.stored(), Arc::clone(&self.dispatcher.policy), self.now);
+        self.takeover = takeover;
         self.in_flight = None;
         self.notices.clear();
     }
