@@ -172,14 +172,40 @@ impl Dispatcher {
         self.queue
     }
 
-    /// Returns the last lock ID that was issued, so that the next dispatcher on this broker does not reuse it.
-    pub(crate) fn last_lock(&self) -> u64 {
-        self.locks.last_id()
+    /// Returns the records, for questions about them.
+    pub(crate) const fn records(&self) -> &RecordTable {
+        &self.records
     }
 
-    /// Takes the pending notices for members. Each says that a lock was revoked or that a record was cancelled.
-    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
-        self.locks.take_notices()
+    /// Returns a view for reports on records.
+    pub(crate) const fn status(&self) -> Status<'_> {
+        Status::new(&self.records, self.retention.log_start())
+    }
+
+    /// Counts the records below `end` by state, and reports the limits. Iterates over all tracked records.
+    pub(crate) fn describe(&self, end: Offset) -> v1::QueuePartition {
+        let counts = self.status().counts(end, self.admission.next_delayed_ms());
+        v1::QueuePartition {
+            state_bytes: (self.bytes().0 - self.records.committed().chunk_bytes()) as u64,
+            is_full: self.admission.is_full(&self.records, &self.policy, counts.unread > 0),
+            length: self.policy.length_bytes_max.map(|_| self.length.describe(&self.records)),
+            ..counts
+        }
+    }
+
+    /// Returns upper bounds on the size of the queue's state, as (encoded bytes, bytes in memory). The encoded size
+    /// includes the records that are not committed yet.
+    pub(crate) fn bytes(&self) -> (usize, usize) {
+        let maps = self.records.committed().bytes();
+        let records = self.records.tracked().len();
+        let ids = self.message_ids.len();
+        let encoded = maps + records * RECORD_ENCODED_BYTES + ids * MESSAGE_ID_ENCODED_BYTES;
+
+        let for_ids = (ids + self.length.id_count()) * MESSAGE_ID_MEMORY_BYTES;
+        let for_sizes = self.records.sizes().parked().len() * PARKED_SIZE_MEMORY_BYTES;
+        let memory = maps + records * RECORD_MEMORY_BYTES + for_ids + for_sizes + self.records.cache().bytes();
+
+        (encoded, memory)
     }
 
     /// Returns when the dispatcher must next run, if no event occurs before then.
@@ -193,60 +219,7 @@ impl Dispatcher {
         [timer, lock, self.locks.paused_until(), delayed, commit, expiry].into_iter().flatten().min()
     }
 
-    /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
-    fn track(&mut self, offset: Offset, state: UnsettledRecord) {
-        self.records.track(offset, state, self.expiry.arrived());
-    }
-
-    /// Unblocks the oldest record waiting for a key, unless another record with that key is still in progress. This
-    /// needs no commit, because a new leader would choose the same record.
-    fn unblock(&mut self, order: RecordOrder, now: Now) {
-        let Some(offset) = self.records.unpark_next_of_key(order) else { return };
-
-        // An operator's reset must invalidate the record's earlier locks by assigning a new lock ID. A blocked record
-        // stores no lock ID, so `restart` assigns it now.
-        if self.records.get(offset).is_some_and(|record| record.state.order.is_reset()) {
-            self.restart(offset);
-        } else {
-            self.enter(offset, now);
-        }
-    }
-
-    /// Lets a record take part in deliveries, timers or dead-lettering, depending on its phase.
-    fn enter(&mut self, offset: Offset, now: Now) {
-        if !self.records.enter(offset, &self.policy, now) {
-            self.end_dead(offset);
-        }
-    }
-
-    /// Queues a change to a record's state for the next commit. The record must be tracked, and must have no other
-    /// uncommitted decision.
-    fn decide(&mut self, offset: Offset, decision: Decision) {
-        if self.records.begin_decision(offset, &decision) {
-            self.changes.push_decision(offset, decision, self.records.position());
-        }
-    }
-
-    /// Decides that a record is settled.
-    fn end(&mut self, offset: Offset, ending: Ending) {
-        self.decide(offset, Decision::End(ending, None));
-    }
-
-    /// Decides that a record moves to another phase.
-    fn move_to(&mut self, offset: Offset, phase: RecordPhase) {
-        let Some(record) = self.records.get(offset) else { return };
-        self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..record.state }, None));
-    }
-
-    /// Marks a record for the dead-letter topic, without counting a failed delivery attempt.
-    fn dead_letter(&mut self, offset: Offset, cause: FailureCause, reason: Option<Arc<str>>) {
-        let Some(state) = self.records.get(offset).map(|record| record.state) else { return };
-
-        let failure =
-            Failure { offset, attempts: state.attempts, cause, member: None, reason, previous: state.last_failure };
-        let phase = self.dead_letters.next_phase(cause);
-        self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..state }, Some(Box::new(failure))));
-    }
+    // Reading the log
 
     /// Returns how many new records the dispatcher wants to read from the log. Returns 0 if enough records are
     /// available, or if a limit is reached.
@@ -317,17 +290,6 @@ impl Dispatcher {
         }
     }
 
-    /// Frees the cached content of all records except the next one, whose expiry the dispatcher watches.
-    pub(crate) fn unload(&mut self) {
-        self.records.unload();
-    }
-
-    /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
-    pub(crate) fn note_members(&mut self, has_members: bool) {
-        self.expiry.note_members(has_members);
-        self.records.cache_mut().note_members(has_members);
-    }
-
     /// Caches the content of records that were reloaded from the log. An entry is `None` if the log no longer has the
     /// record.
     pub(crate) fn load(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
@@ -350,18 +312,14 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the next record to deliver, if its content is in memory. On the way, removes records that turn out to be
-    /// undeliverable, such as expired or delayed ones.
-    fn next_deliverable(&mut self, now: Now) -> Option<Offset> {
-        loop {
-            let offset = self.records.available().next()?;
-            let state = &self.records.get(offset)?.state;
-            let terms = &self.records.cache().get(offset)?.terms;
-            match self.obstacle(&Candidate { offset, state, terms }, now) {
-                Some(obstacle) => self.hold_back(offset, obstacle, now),
-                None => return Some(offset),
-            }
-        }
+    /// Frees the cached content of all records except the next one, whose expiry the dispatcher watches.
+    pub(crate) fn unload(&mut self) {
+        self.records.unload();
+    }
+
+    /// Notes whether the dispatcher is ready to read, and whether the log has records that it has not read.
+    pub(crate) fn note_reading(&mut self, is_ready: bool, has_unread: bool) {
+        self.expiry.note_reading(is_ready, has_unread);
     }
 
     /// Makes delayed records available once they are due. `may_grow` is false if the queue's state has reached its size
@@ -375,6 +333,77 @@ impl Dispatcher {
             }
         }
         self.admission.note_woken(self.changes.ticket());
+    }
+
+    /// Forgets the oldest message IDs if the IDs outnumber the unsettled records. Call this when the state's size limit
+    /// prevents further reads. Otherwise the IDs alone would stall the queue until they expire.
+    pub(crate) fn make_room(&mut self) {
+        let committed = self.records.committed();
+        let unsettled = self.records.tracked().len() + committed.delayed.len() + committed.blocked.len();
+        if unsettled < self.message_ids.len() && self.records.available().len() == 0 && self.changes.is_empty() {
+            self.message_ids.forget_oldest();
+            self.changes.advance_frontier(self.records.position(), 0);
+        }
+    }
+
+    /// Returns the record that the queue has read with this message ID, if it was appended at or after `since_ms`.
+    pub(crate) fn first_with_id(&self, hash: u128, since_ms: i64) -> Option<Offset> {
+        self.message_ids.find(hash).filter(|id| id.append_ms >= since_ms).map(|id| id.offset)
+    }
+
+    /// Drops a record as a duplicate before the queue reads it. Does nothing unless the record is untouched.
+    pub(crate) fn drop_duplicate(&mut self, offset: Offset, original: Offset) {
+        if self.records.is_untouched(offset) && original < offset && !self.changes.has_seek() {
+            self.track(offset, UnsettledRecord::default());
+            self.end(offset, Ending::Duplicate { distance: offset.get() - original.get() });
+        }
+    }
+
+    // Delivery
+
+    /// Returns the number of available records if [`Dispatcher::acquire`] would succeed, and otherwise 0.
+    pub(crate) fn deliverable(&mut self, now: Now) -> usize {
+        if self.next_deliverable(now).is_some() && !self.is_paused(now) { self.records.available().len() } else { 0 }
+    }
+
+    /// Locks the next record for a member. Returns the record and its new state.
+    pub(crate) fn acquire(&mut self, holder: &Arc<Holder>, now: Now) -> Option<(Box<QueuedRecord>, UnsettledRecord)> {
+        let offset = self.next_deliverable(now).filter(|_| !self.is_paused(now))?;
+        let issue = |earlier_id| self.locks.issue(offset, earlier_id, now.instant);
+        self.records.acquire(offset, holder, &self.policy, now, issue)
+    }
+
+    /// Checks whether a share consumer must get the next record alone. Such a consumer fails its whole poll, so one bad
+    /// record would otherwise use up the attempts of its neighbours.
+    pub(crate) fn next_needs_own_poll(&mut self, now: Now) -> bool {
+        let Some(offset) = self.next_deliverable(now) else { return false };
+        let shared_max = retries::shared_attempts_max(&self.policy);
+        self.records.is_isolated(offset)
+            || self.records.get(offset).is_some_and(|record| record.state.attempts >= shared_max)
+    }
+
+    /// Checks whether deliveries pause for a moment, for a change of leader or for a commit.
+    pub(crate) fn is_interrupted(&self, now: Now) -> bool {
+        let is_overdue = self.changes.commit_due().is_some_and(|due| due <= now.instant);
+        self.locks.paused_until().is_some() || self.changes.has_seek() || is_overdue
+    }
+
+    fn is_paused(&self, now: Now) -> bool {
+        self.policy.is_paused || self.is_interrupted(now)
+    }
+
+    /// Returns the next record to deliver, if its content is in memory. On the way, removes records that turn out to be
+    /// undeliverable, such as expired or delayed ones.
+    fn next_deliverable(&mut self, now: Now) -> Option<Offset> {
+        loop {
+            let offset = self.records.available().next()?;
+            let state = &self.records.get(offset)?.state;
+            let terms = &self.records.cache().get(offset)?.terms;
+            match self.obstacle(&Candidate { offset, state, terms }, now) {
+                Some(obstacle) => self.hold_back(offset, obstacle, now),
+                None => return Some(offset),
+            }
+        }
     }
 
     /// Returns why a record cannot be delivered now.
@@ -426,17 +455,16 @@ impl Dispatcher {
         }
     }
 
-    /// Returns the number of available records if [`Dispatcher::acquire`] would succeed, and otherwise 0.
-    pub(crate) fn deliverable(&mut self, now: Now) -> usize {
-        if self.next_deliverable(now).is_some() && !self.is_paused(now) { self.records.available().len() } else { 0 }
+    /// Drops or dead-letters an expired record. The `ConfirmedTime` proves that a majority agrees with the clock.
+    fn expire(&mut self, offset: Offset, _: ConfirmedTime) {
+        if self.policy.drops_expired {
+            self.end(offset, Ending::Expired);
+        } else {
+            self.dead_letter(offset, FailureCause::Expired, None);
+        }
     }
 
-    /// Locks the next record for a member. Returns the record and its new state.
-    pub(crate) fn acquire(&mut self, holder: &Arc<Holder>, now: Now) -> Option<(Box<QueuedRecord>, UnsettledRecord)> {
-        let offset = self.next_deliverable(now).filter(|_| !self.is_paused(now))?;
-        let issue = |earlier_id| self.locks.issue(offset, earlier_id, now.instant);
-        self.records.acquire(offset, holder, &self.policy, now, issue)
-    }
+    // Locks
 
     /// Extends a lock, or adopts one that an earlier leader has issued. Returns `false` if the lock is not valid.
     pub(crate) fn renew(&mut self, offset: Offset, lock_id: u64, holder: &Arc<Holder>, now: Now) -> bool {
@@ -461,6 +489,116 @@ impl Dispatcher {
             lease.free_bytes();
         }
     }
+
+    /// Notes that the member that holds a record has started to process it.
+    pub(crate) fn note_start(&mut self, offset: Offset) {
+        if let Some(lease) = self.records.lease_mut(offset) {
+            lease.is_started = true;
+        }
+    }
+
+    /// Does the work that is due at `now`: commits the locks that members have held for a while, ends expired locks, and
+    /// makes waiting records available once they are due.
+    pub(crate) fn run_timers(&mut self, now: Now) {
+        self.locks.resume_if_due(now.instant);
+        self.commit_locks(|lock| lock.commit_due() <= now.instant);
+
+        while let Some((offset, timeout)) = self.records.pop_timeout(now.instant) {
+            match timeout {
+                Timeout::SetAside if now.confirmed.is_none() => {
+                    self.records.set_aside(offset, now.instant + CONFIRMATION_INTERVAL);
+                }
+                Timeout::SetAside | Timeout::Wait => self.enter(offset, now),
+                Timeout::Lock => {
+                    self.notify(offset, false);
+                    self.end_unreported(offset, FailureCause::Timeout, true, now);
+                }
+                // A failover must not count as a failed attempt.
+                Timeout::UnclaimedLock => self.release(offset),
+            }
+        }
+    }
+
+    /// Prepares a leadership transfer: pauses deliveries until `until` and commits all locks, so that the next leader
+    /// does not redeliver records that members hold.
+    pub(crate) fn hand_over(&mut self, until: Instant) {
+        self.locks.pause(until);
+        self.commit_locks(|_| true);
+    }
+
+    /// Returns the last lock ID that was issued, so that the next dispatcher on this broker does not reuse it.
+    pub(crate) fn last_lock(&self) -> u64 {
+        self.locks.last_id()
+    }
+
+    /// Queues a revocation for every record that a member holds.
+    pub(crate) fn revoke_all(&mut self) {
+        for (offset, record) in self.records.tracked() {
+            self.locks.notify(*offset, record, false);
+        }
+    }
+
+    /// Takes the pending notices for members. Each says that a lock was revoked or that a record was cancelled.
+    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+        self.locks.take_notices()
+    }
+
+    /// Restores a lock that a member claims to hold, provided that an earlier leader may have issued `lock_id` without
+    /// committing it.
+    fn adopt(&mut self, offset: Offset, lock_id: u64, holder: &Holder, now: Now) {
+        if !self.locks.may_be_inherited(offset, lock_id) {
+            return;
+        }
+
+        let is_cancelled = match self.records.get(offset) {
+            Some(record) if record.is_pending || record.state.lock_id >= lock_id => return,
+            Some(record) => match record.state.phase {
+                RecordPhase::Dead { .. } | RecordPhase::Blocking | RecordPhase::InTransaction { .. } => return,
+                RecordPhase::Locked { is_cancelled, .. } => is_cancelled,
+                RecordPhase::Available | RecordPhase::Waiting { .. } => false,
+            },
+            None => {
+                let is_new = offset >= self.records.position() && !self.records.is_parked_or_ended(offset);
+                if !is_new || self.records.in_progress() >= 2 * self.policy.unsettled_max {
+                    return;
+                }
+                self.track(offset, UnsettledRecord::default());
+                false
+            }
+        };
+
+        self.notify(offset, false);
+        let phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled, is_detached: holder.is_detached };
+        self.records.adopt(offset, lock_id, phase);
+        self.enter(offset, now);
+        self.commit_lock(offset);
+    }
+
+    /// Schedules the uncommitted locks to be committed, oldest first, until one is not due.
+    fn commit_locks(&mut self, is_due: impl Fn(&UncommittedLock) -> bool) {
+        while let Some(lock) = self.locks.oldest_uncommitted() {
+            match self.records.start_lock_timer(&lock, &self.policy, &is_due) {
+                LockTimer::Started => self.commit_lock(lock.offset),
+                LockTimer::NotDue => return,
+                LockTimer::LockEnded => {}
+            }
+            self.locks.remove_oldest_uncommitted();
+        }
+    }
+
+    /// Schedules a record's lock to be committed.
+    fn commit_lock(&mut self, offset: Offset) {
+        self.changes.push_lock(offset, self.records.position());
+    }
+
+    /// Queues a notice for the member that holds a record, if there is one.
+    fn notify(&mut self, offset: Offset, is_cancellation: bool) {
+        if let Some(record) = self.records.get(offset) {
+            self.locks.notify(offset, record, is_cancellation);
+        }
+    }
+
+    // The end of a delivery
 
     /// Applies the outcome that a member reports for a record.
     pub(crate) fn settle(
@@ -523,156 +661,6 @@ impl Dispatcher {
         }
     }
 
-    /// Prepares a leadership transfer: pauses deliveries until `until` and commits all locks, so that the next leader
-    /// does not redeliver records that members hold.
-    pub(crate) fn hand_over(&mut self, until: Instant) {
-        self.locks.pause(until);
-        self.commit_locks(|_| true);
-    }
-
-    /// Does the work that is due at `now`: commits the locks that members have held for a while, ends expired locks, and
-    /// makes waiting records available once they are due.
-    pub(crate) fn run_timers(&mut self, now: Now) {
-        self.locks.resume_if_due(now.instant);
-        self.commit_locks(|lock| lock.commit_due() <= now.instant);
-
-        while let Some((offset, timeout)) = self.records.pop_timeout(now.instant) {
-            match timeout {
-                Timeout::SetAside if now.confirmed.is_none() => {
-                    self.records.set_aside(offset, now.instant + CONFIRMATION_INTERVAL);
-                }
-                Timeout::SetAside | Timeout::Wait => self.enter(offset, now),
-                Timeout::Lock => {
-                    self.notify(offset, false);
-                    self.end_unreported(offset, FailureCause::Timeout, true, now);
-                }
-                // A failover must not count as a failed attempt.
-                Timeout::UnclaimedLock => self.release(offset),
-            }
-        }
-    }
-
-    /// Queues a notice for the member that holds a record, if there is one.
-    fn notify(&mut self, offset: Offset, is_cancellation: bool) {
-        if let Some(record) = self.records.get(offset) {
-            self.locks.notify(offset, record, is_cancellation);
-        }
-    }
-
-    /// Schedules a record's lock to be committed.
-    fn commit_lock(&mut self, offset: Offset) {
-        self.changes.push_lock(offset, self.records.position());
-    }
-
-    /// Schedules the uncommitted locks to be committed, oldest first, until one is not due.
-    fn commit_locks(&mut self, is_due: impl Fn(&UncommittedLock) -> bool) {
-        while let Some(lock) = self.locks.oldest_uncommitted() {
-            match self.records.start_lock_timer(&lock, &self.policy, &is_due) {
-                LockTimer::Started => self.commit_lock(lock.offset),
-                LockTimer::NotDue => return,
-                LockTimer::LockEnded => {}
-            }
-            self.locks.remove_oldest_uncommitted();
-        }
-    }
-
-    /// Checks whether deliveries pause for a moment, for a change of leader or for a commit.
-    pub(crate) fn is_interrupted(&self, now: Now) -> bool {
-        let is_overdue = self.changes.commit_due().is_some_and(|due| due <= now.instant);
-        self.locks.paused_until().is_some() || self.changes.has_seek() || is_overdue
-    }
-
-    fn is_paused(&self, now: Now) -> bool {
-        self.policy.is_paused || self.is_interrupted(now)
-    }
-
-    /// Restores a lock that a member claims to hold, provided that an earlier leader may have issued `lock_id` without
-    /// committing it.
-    fn adopt(&mut self, offset: Offset, lock_id: u64, holder: &Holder, now: Now) {
-        if !self.locks.may_be_inherited(offset, lock_id) {
-            return;
-        }
-
-        let is_cancelled = match self.records.get(offset) {
-            Some(record) if record.is_pending || record.state.lock_id >= lock_id => return,
-            Some(record) => match record.state.phase {
-                RecordPhase::Dead { .. } | RecordPhase::Blocking | RecordPhase::InTransaction { .. } => return,
-                RecordPhase::Locked { is_cancelled, .. } => is_cancelled,
-                RecordPhase::Available | RecordPhase::Waiting { .. } => false,
-            },
-            None => {
-                let is_new = offset >= self.records.position() && !self.records.is_parked_or_ended(offset);
-                if !is_new || self.records.in_progress() >= 2 * self.policy.unsettled_max {
-                    return;
-                }
-                self.track(offset, UnsettledRecord::default());
-                false
-            }
-        };
-
-        self.notify(offset, false);
-        let phase = RecordPhase::Locked { since_ms: now.ms, is_cancelled, is_detached: holder.is_detached };
-        self.records.adopt(offset, lock_id, phase);
-        self.enter(offset, now);
-        self.commit_lock(offset);
-    }
-
-    /// Called when a delivery ends without success. If the record was cancelled meanwhile, settles it as cancelled and
-    /// returns `None`. Otherwise returns its state.
-    fn unless_cancelled(&mut self, offset: Offset) -> Option<UnsettledRecord> {
-        let state = self.records.get(offset)?.state;
-        if let RecordPhase::Locked { is_cancelled: true, .. } | RecordPhase::InTransaction { is_cancelled: true, .. } =
-            state.phase
-        {
-            self.end(offset, Ending::Cancelled);
-            return None;
-        }
-        Some(state)
-    }
-
-    fn release(&mut self, offset: Offset) {
-        self.release_to(offset, RecordPhase::Available);
-    }
-
-    /// Ends a delivery without counting a failed attempt.
-    fn release_to(&mut self, offset: Offset, phase: RecordPhase) {
-        let Some(state) = self.unless_cancelled(offset) else { return };
-        self.decide(offset, Decision::Keep(retries::released(state, phase), None));
-    }
-
-    /// Counts a failed attempt. The record is delivered again after a delay, or is dead if it has no attempts left.
-    fn fail(&mut self, offset: Offset, attempt: FailedAttempt, now: Now) {
-        let Some(state) = self.unless_cancelled(offset) else { return };
-        let FailedAttempt { cause, member, reason, delay } = attempt;
-
-        let attempts = state.attempts.saturating_add(1);
-        let phase = if cause == FailureCause::Rejected || retries::is_exhausted(attempts, &self.policy) {
-            self.dead_letters.next_phase(cause)
-        } else {
-            let delay = delay.unwrap_or_else(|| self.backoff.delay(state.attempts, &self.policy));
-            RecordPhase::Waiting { due_ms: now.due_after(delay) }
-        };
-
-        let failure = Failure { offset, attempts, cause, member, reason, previous: state.last_failure };
-        self.decide(offset, Decision::Keep(UnsettledRecord { phase, attempts, ..state }, Some(Box::new(failure))));
-    }
-
-    /// Checks whether a share consumer must get the next record alone. Such a consumer fails its whole poll, so one bad
-    /// record would otherwise use up the attempts of its neighbours.
-    pub(crate) fn next_needs_own_poll(&mut self, now: Now) -> bool {
-        let Some(offset) = self.next_deliverable(now) else { return false };
-        let shared_max = retries::shared_attempts_max(&self.policy);
-        self.records.is_isolated(offset)
-            || self.records.get(offset).is_some_and(|record| record.state.attempts >= shared_max)
-    }
-
-    /// Notes that the member that holds a record has started to process it.
-    pub(crate) fn note_start(&mut self, offset: Offset) {
-        if let Some(lease) = self.records.lease_mut(offset) {
-            lease.is_started = true;
-        }
-    }
-
     /// Ends the deliveries of a member that did not reconnect in time. `holds_one` says that the member holds a single
     /// record in all partitions that this broker leads.
     pub(crate) fn fail_all(&mut self, holder: &Holder, holds_one: bool, now: Now) {
@@ -703,6 +691,48 @@ impl Dispatcher {
             self.release(offset);
         }
     }
+
+    fn release(&mut self, offset: Offset) {
+        self.release_to(offset, RecordPhase::Available);
+    }
+
+    /// Ends a delivery without counting a failed attempt.
+    fn release_to(&mut self, offset: Offset, phase: RecordPhase) {
+        let Some(state) = self.unless_cancelled(offset) else { return };
+        self.decide(offset, Decision::Keep(retries::released(state, phase), None));
+    }
+
+    /// Counts a failed attempt. The record is delivered again after a delay, or is dead if it has no attempts left.
+    fn fail(&mut self, offset: Offset, attempt: FailedAttempt, now: Now) {
+        let Some(state) = self.unless_cancelled(offset) else { return };
+        let FailedAttempt { cause, member, reason, delay } = attempt;
+
+        let attempts = state.attempts.saturating_add(1);
+        let phase = if cause == FailureCause::Rejected || retries::is_exhausted(attempts, &self.policy) {
+            self.dead_letters.next_phase(cause)
+        } else {
+            let delay = delay.unwrap_or_else(|| self.backoff.delay(state.attempts, &self.policy));
+            RecordPhase::Waiting { due_ms: now.due_after(delay) }
+        };
+
+        let failure = Failure { offset, attempts, cause, member, reason, previous: state.last_failure };
+        self.decide(offset, Decision::Keep(UnsettledRecord { phase, attempts, ..state }, Some(Box::new(failure))));
+    }
+
+    /// Called when a delivery ends without success. If the record was cancelled meanwhile, settles it as cancelled and
+    /// returns `None`. Otherwise returns its state.
+    fn unless_cancelled(&mut self, offset: Offset) -> Option<UnsettledRecord> {
+        let state = self.records.get(offset)?.state;
+        if let RecordPhase::Locked { is_cancelled: true, .. } | RecordPhase::InTransaction { is_cancelled: true, .. } =
+            state.phase
+        {
+            self.end(offset, Ending::Cancelled);
+            return None;
+        }
+        Some(state)
+    }
+
+    // Transactions
 
     /// Accepts a record in the transaction that a producer has open in this partition.
     ///
@@ -779,221 +809,51 @@ impl Dispatcher {
         }
     }
 
-    /// Returns a ticket that covers all decisions made so far. Pass it to `is_committed` to learn when they are
-    /// durable.
-    pub(crate) fn ticket(&self) -> Ticket {
-        self.changes.ticket()
-    }
+    // Dead letters
 
-    /// Checks whether all decisions up to a ticket are committed.
-    pub(crate) fn is_committed(&self, ticket: Ticket) -> bool {
-        self.changes.is_committed(ticket)
-    }
+    /// Settles the dead records with a number below `end`: they are in the dead-letter topic, or there is none.
+    pub(crate) fn settle_dead_letters(&mut self, end: u64) {
+        let written: Vec<Offset> = self.records.dead_offsets().range(..end).map(|(_, offset)| *offset).collect();
 
-    /// Returns the next change to commit, if there is one. Returns `None` while the previous change is in flight.
-    pub(crate) fn next_change(&mut self, now: Now) -> Option<QueueChange> {
-        if !self.changes.can_propose() {
-            return None;
-        }
-
-        let QueueSummary { version, frontier, .. } = *self.records.committed();
-        let mut change = QueueChange {
-            queue: self.queue,
-            version,
-            frontier,
-            seek: (version == 0).then_some(Seek { offset: frontier, last_lock: 0 }),
-            lock_blocks: self.locks.reserved_blocks(),
-            dead_letter_writer: self.dead_letters.new_writer(),
-            ..QueueChange::default()
-        };
-        self.changes.propose(&mut change, &self.records, &mut self.message_ids, self.locks.last_id(), now.instant);
-        Some(change)
-    }
-
-    /// Commits where a queue without state starts, so that the next leader does not choose a later offset.
-    pub(crate) fn commit_start(&mut self) {
-        self.changes.advance_frontier(self.records.committed().frontier, 0);
-    }
-
-    /// Checks whether the change in flight is a seek. After its commit, a new dispatcher must replace this one.
-    pub(crate) fn is_seeking(&self) -> bool {
-        self.changes.is_seeking()
-    }
-
-    /// Applies the in-flight change, now committed at log index `index`. `summary` is the state after that entry. Calls
-    /// `decided` for each record whose decision is now durable.
-    pub(crate) fn committed(
-        &mut self,
-        index: RaftIndex,
-        summary: QueueSummary,
-        now: Now,
-        mut decided: impl FnMut(Offset),
-    ) {
-        let Some(updates) = self.changes.finish_commit() else { return };
-        self.admission.note_commit(&summary);
-        self.dead_letters.note_commit(&summary);
-        self.records.set_committed(summary);
-
-        let mut freed_keys = Vec::new();
-        for _ in 0..updates {
-            let Some((offset, decision)) = self.changes.pop_committed() else { continue };
-            decided(offset);
-            if let Decision::Keep(state, failure) = decision {
-                let last_failure = failure.map(|_| index).or(state.last_failure);
-                self.records.set_state(offset, UnsettledRecord { last_failure, ..state });
-                self.enter(offset, now);
-            } else if let Some(order) = self.records.untrack(offset, &decision, &self.policy) {
-                freed_keys.extend(order.key().map(|_| order));
+        for offset in written {
+            let has_key = self.records.get(offset).is_some_and(|record| record.state.order.key().is_some());
+            let may_have_key = self.policy.orders_by_key && offset >= self.records.position();
+            if (has_key || may_have_key) && self.policy.blocks_on_dead_letter {
+                self.move_to(offset, RecordPhase::Blocking);
+            } else {
+                self.end_dead(offset);
             }
         }
-
-        for order in freed_keys {
-            self.unblock(order, now);
-        }
-        self.changes.shrink();
     }
 
-    /// Calls `count` for the records that the change in flight removes. Call it once that is committed, and before
-    /// [`Dispatcher::committed`].
-    pub(crate) fn count_removals(&self, has_dead_letter_topic: bool, count: impl FnMut(Removal, u64)) {
-        self.changes.count_removals(&self.records, has_dead_letter_topic, count);
-    }
+    /// Settles the dead records that retention has deleted as missed. Call this when they cannot be copied.
+    pub(crate) fn miss_deleted_dead(&mut self) {
+        let dead = self.records.dead_offsets().values().copied();
+        let deleted: Vec<Offset> = dead.filter(|offset| self.retention.has_deleted(*offset)).collect();
 
-    /// Continues with the time that the partition has lost before this dispatcher.
-    pub(crate) fn inherit_lost_time(&mut self, lost: LostTime) {
-        self.expiry.inherit_lost_time(lost);
-    }
-
-    /// Adds a period in which this broker did not run, or the partition had no majority or could not be read.
-    pub(crate) fn note_outage(&mut self, period: Range<Instant>) {
-        self.expiry.note_outage(period);
-    }
-
-    /// Returns the lost time for the next dispatcher.
-    pub(crate) fn lost_time(&self) -> LostTime {
-        self.expiry.lost_time().clone()
-    }
-
-    /// Gives the members of the previous leader time to reach this one.
-    pub(crate) fn await_members(&mut self, now: Now) {
-        self.expiry.await_members(now.instant);
-    }
-
-    /// Notes the time that the cluster has lost, and the append time of the partition's last entry.
-    pub(crate) fn note_cluster_time(&mut self, cluster: Option<RunningTime>, last_append_ms: i64) {
-        self.expiry.note_cluster_time(cluster, last_append_ms);
-    }
-
-    /// Notes whether the queue has a topic for dead letters. Without one, it drops expired records.
-    pub(crate) fn note_dead_letter_topic(&mut self, has_dead_letter_topic: bool) {
-        self.expiry.note_dead_letter_topic(has_dead_letter_topic);
-    }
-
-    /// Notes the time, and follows a jump.
-    pub(crate) fn note_time(&mut self, now: Now) {
-        match self.expiry.note_time(now) {
-            // The cached records were read by a clock that was ahead.
-            Some(TimeJump::Back) => self.records.cache_mut().start_lifetimes_by(now.ms),
-            Some(TimeJump::Forward) => self.records.advance_timers(now),
-            None => {}
+        for offset in deleted {
+            self.end(offset, Ending::Missed);
         }
     }
 
-    /// Notes whether a member has room for a record. Call it before and after deliveries.
-    pub(crate) fn note_demand(&mut self, is_wanted: bool, now: Now) {
-        let is_wanted = is_wanted && !self.policy.is_paused;
-        // A member without room may only be waiting for the commit of its settlements.
-        let is_attended = is_wanted || self.expiry.has_members() && !self.policy.is_paused;
-        let is_interrupted = self.locks.paused_until().is_some() || is_attended && self.is_interrupted(now);
-
-        self.expiry.note_demand(is_wanted, is_interrupted, &self.policy, now.instant);
+    /// Returns the committed producer ID and target partition for dead letters. Returns `None` if there are none yet,
+    /// or while a replacement is being committed.
+    pub(crate) fn writer(&self) -> Option<DeadLetterWriter> {
+        self.dead_letters.writer(self.records.committed())
     }
 
-    /// Notes whether the dispatcher is ready to read, and whether the log has records that it has not read.
-    pub(crate) fn note_reading(&mut self, is_ready: bool, has_unread: bool) {
-        self.expiry.note_reading(is_ready, has_unread);
+    /// Checks whether [`Dispatcher::set_writer`] must be called before dead letters can be written.
+    pub(crate) fn lacks_writer(&self) -> bool {
+        self.writer().or(self.dead_letters.new_writer()).is_none()
     }
 
-    /// Drops or dead-letters an expired record. The `ConfirmedTime` proves that a majority agrees with the clock.
-    fn expire(&mut self, offset: Offset, _: ConfirmedTime) {
-        if self.policy.drops_expired {
-            self.end(offset, Ending::Expired);
-        } else {
-            self.dead_letter(offset, FailureCause::Expired, None);
-        }
+    /// Chooses another producer ID and target partition for dead letters, and has that choice committed.
+    pub(crate) fn set_writer(&mut self, writer: DeadLetterWriter) {
+        self.dead_letters.replace_writer(writer);
+        self.changes.force_commit();
     }
 
-    /// Returns the log end offset from which the partition refuses records, if the queue makes it do so. Unread records
-    /// count as waiting.
-    pub(crate) fn full_at(&self) -> Option<Offset> {
-        self.length.full_at(&self.records, &self.policy)
-    }
-
-    /// Checks whether the queue exceeds a limit, and must only report that.
-    pub(crate) fn is_overfull(&self) -> bool {
-        let only_reports = !self.policy.drops_overflow && !self.policy.refuses_overflow;
-        only_reports && self.length.excess(&self.records, &self.changes, &self.policy).is_some()
-    }
-
-    /// Dead-letters the oldest waiting records while there are too many, a limited number per call. Spares records
-    /// that are not due yet, and all records while it is the cluster that keeps them from the members.
-    pub(crate) fn drop_overflow(&mut self, now: Now) {
-        let is_enforced = self.length.drops_oldest(&self.policy) && !self.changes.has_seek();
-        if !is_enforced || self.expiry.excuses_backlog(&self.records, now.instant) {
-            return;
-        }
-        let Some(excess) = self.length.excess(&self.records, &self.changes, &self.policy) else {
-            return self.expiry.end_catch_up();
-        };
-        // A counted record may have expired or been settled since, which shows when it is read.
-        if self.length.has_unread() && self.admission.can_read(&self.records, &self.changes, &self.policy) {
-            return;
-        }
-
-        for offset in excess.oldest(&self.records, retention::eviction_room(&self.records, &self.changes)) {
-            // The oldest record goes first, so wait for the commit of its decision.
-            if self.records.get(offset).is_some_and(|record| record.is_pending) {
-                return;
-            }
-            self.records.unpark(offset);
-            self.dead_letter(offset, FailureCause::Overflow, None);
-        }
-    }
-
-    /// Returns the offset from which the queue must count records that it has no room to track.
-    pub(crate) fn uncounted(&self) -> Option<Offset> {
-        self.length.uncounted(&self.records, &self.policy)
-    }
-
-    /// Counts the records that were read from `from` up to `next_offset`, except duplicates and those not due.
-    pub(crate) fn count(&mut self, from: Offset, read: &[QueuedRecord], next_offset: Offset, now: Now) {
-        self.length.count(from..next_offset, read, &self.records, &self.message_ids, &self.policy, now);
-    }
-
-    /// Returns tracked or blocked records whose sizes the queue needs.
-    pub(crate) fn unmeasured(&self) -> Vec<Offset> {
-        if self.policy.length_bytes_max.is_some() { self.records.sizes().unknown().collect() } else { Vec::new() }
-    }
-
-    /// Notes the sizes of records. An entry is `None` if the log no longer has the record.
-    pub(crate) fn measure(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
-        for (offset, found) in records {
-            self.records.learn_size(offset, found.map_or(0, |found| found.terms.value_bytes));
-        }
-    }
-
-    /// Returns the record that the queue has read with this message ID, if it was appended at or after `since_ms`.
-    pub(crate) fn first_with_id(&self, hash: u128, since_ms: i64) -> Option<Offset> {
-        self.message_ids.find(hash).filter(|id| id.append_ms >= since_ms).map(|id| id.offset)
-    }
-
-    /// Drops a record as a duplicate before the queue reads it. Does nothing unless the record is untouched.
-    pub(crate) fn drop_duplicate(&mut self, offset: Offset, original: Offset) {
-        if self.records.is_untouched(offset) && original < offset && !self.changes.has_seek() {
-            self.track(offset, UnsettledRecord::default());
-            self.end(offset, Ending::Duplicate { distance: offset.get() - original.get() });
-        }
-    }
+    // Operators and backups
 
     /// Applies an operator's action to a record below the last stable offset. `terms` is `None` if the log no longer
     /// has the record. `may_grow` is false if the queue's state has reached its size limit.
@@ -1092,71 +952,114 @@ impl Dispatcher {
         !self.has_transactions() && self.changes.request_seek(offset)
     }
 
-    /// Queues a revocation for every record that a member holds.
-    pub(crate) fn revoke_all(&mut self) {
-        for (offset, record) in self.records.tracked() {
-            self.locks.notify(*offset, record, false);
+    /// Gives a record its exported state, unless it already has one. Call this by ascending offset, which is the order
+    /// of a key's records.
+    pub(crate) fn import(
+        &mut self,
+        saved: &v1::SavedRecord,
+        terms: Option<&Terms>,
+        may_grow: bool,
+        now: Now,
+    ) -> Changed {
+        let offset = Offset::new(saved.offset);
+        if self.changes.has_seek() {
+            return Changed::Full;
         }
+        if saved.is_settled {
+            return self.change(offset, RecordAction::Settle, terms, may_grow);
+        }
+
+        if self.records.has_state(offset) || offset >= self.records.committed().known_from {
+            return Changed::No;
+        }
+        let Some(terms) = terms.filter(|_| !self.retention.has_deleted(offset)) else { return Changed::Missing };
+        if !may_grow || !admission::has_operator_room(&self.records, &self.policy) {
+            return Changed::Full;
+        }
+
+        let order = if saved.is_reset { terms.order.reset() } else { terms.order };
+        let mut state = UnsettledRecord { order, attempts: saved.attempts, ..UnsettledRecord::default() };
+        if saved.attempts > 0 || saved.due_ms.is_some() {
+            // As after a reset, no member holds this lock ID. It keeps the record from being parked without its state.
+            state.lock_id = self.locks.next_id();
+        }
+
+        let is_blocked = self.records.keys().is_busy(order);
+        self.track(offset, state);
+        if is_blocked {
+            self.decide(offset, Decision::Block);
+        } else if let Some(obstacle) = self.obstacle(&Candidate { offset, state: &state, terms }, now)
+            && !matches!(obstacle, Obstacle::Unconfirmed)
+        {
+            self.hold_back(offset, obstacle, now);
+        } else {
+            self.move_to(offset, saved.due_ms.map_or(RecordPhase::Available, |due_ms| RecordPhase::Waiting { due_ms }));
+        }
+        Changed::Yes
     }
 
-    /// Settles the dead records with a number below `end`: they are in the dead-letter topic, or there is none.
-    pub(crate) fn settle_dead_letters(&mut self, end: u64) {
-        let written: Vec<Offset> = self.records.dead_offsets().range(..end).map(|(_, offset)| *offset).collect();
+    // The length limit
 
-        for offset in written {
-            let has_key = self.records.get(offset).is_some_and(|record| record.state.order.key().is_some());
-            let may_have_key = self.policy.orders_by_key && offset >= self.records.position();
-            if (has_key || may_have_key) && self.policy.blocks_on_dead_letter {
-                self.move_to(offset, RecordPhase::Blocking);
-            } else {
-                self.end_dead(offset);
+    /// Returns the log end offset from which the partition refuses records, if the queue makes it do so. Unread records
+    /// count as waiting.
+    pub(crate) fn full_at(&self) -> Option<Offset> {
+        self.length.full_at(&self.records, &self.policy)
+    }
+
+    /// Checks whether the queue exceeds a limit, and must only report that.
+    pub(crate) fn is_overfull(&self) -> bool {
+        let only_reports = !self.policy.drops_overflow && !self.policy.refuses_overflow;
+        only_reports && self.length.excess(&self.records, &self.changes, &self.policy).is_some()
+    }
+
+    /// Dead-letters the oldest waiting records while there are too many, a limited number per call. Spares records
+    /// that are not due yet, and all records while it is the cluster that keeps them from the members.
+    pub(crate) fn drop_overflow(&mut self, now: Now) {
+        let is_enforced = self.length.drops_oldest(&self.policy) && !self.changes.has_seek();
+        if !is_enforced || self.expiry.excuses_backlog(&self.records, now.instant) {
+            return;
+        }
+        let Some(excess) = self.length.excess(&self.records, &self.changes, &self.policy) else {
+            return self.expiry.end_catch_up();
+        };
+        // A counted record may have expired or been settled since, which shows when it is read.
+        if self.length.has_unread() && self.admission.can_read(&self.records, &self.changes, &self.policy) {
+            return;
+        }
+
+        for offset in excess.oldest(&self.records, retention::eviction_room(&self.records, &self.changes)) {
+            // The oldest record goes first, so wait for the commit of its decision.
+            if self.records.get(offset).is_some_and(|record| record.is_pending) {
+                return;
             }
+            self.records.unpark(offset);
+            self.dead_letter(offset, FailureCause::Overflow, None);
         }
     }
 
-    /// Settles the dead records that retention has deleted as missed. Call this when they cannot be copied.
-    pub(crate) fn miss_deleted_dead(&mut self) {
-        let dead = self.records.dead_offsets().values().copied();
-        let deleted: Vec<Offset> = dead.filter(|offset| self.retention.has_deleted(*offset)).collect();
+    /// Returns the offset from which the queue must count records that it has no room to track.
+    pub(crate) fn uncounted(&self) -> Option<Offset> {
+        self.length.uncounted(&self.records, &self.policy)
+    }
 
-        for offset in deleted {
-            self.end(offset, Ending::Missed);
+    /// Counts the records that were read from `from` up to `next_offset`, except duplicates and those not due.
+    pub(crate) fn count(&mut self, from: Offset, read: &[QueuedRecord], next_offset: Offset, now: Now) {
+        self.length.count(from..next_offset, read, &self.records, &self.message_ids, &self.policy, now);
+    }
+
+    /// Returns tracked or blocked records whose sizes the queue needs.
+    pub(crate) fn unmeasured(&self) -> Vec<Offset> {
+        if self.policy.length_bytes_max.is_some() { self.records.sizes().unknown().collect() } else { Vec::new() }
+    }
+
+    /// Notes the sizes of records. An entry is `None` if the log no longer has the record.
+    pub(crate) fn measure(&mut self, records: Vec<(Offset, Option<QueuedRecord>)>) {
+        for (offset, found) in records {
+            self.records.learn_size(offset, found.map_or(0, |found| found.terms.value_bytes));
         }
     }
 
-    /// Decides that a dead record is settled.
-    fn end_dead(&mut self, offset: Offset) {
-        let last_failure = self.records.get(offset).and_then(|record| record.state.last_failure);
-        self.end(offset, Ending::Dead { last_failure: last_failure.unwrap_or_default() });
-    }
-
-    /// Returns the committed producer ID and target partition for dead letters. Returns `None` if there are none yet,
-    /// or while a replacement is being committed.
-    pub(crate) fn writer(&self) -> Option<DeadLetterWriter> {
-        self.dead_letters.writer(self.records.committed())
-    }
-
-    /// Checks whether [`Dispatcher::set_writer`] must be called before dead letters can be written.
-    pub(crate) fn lacks_writer(&self) -> bool {
-        self.writer().or(self.dead_letters.new_writer()).is_none()
-    }
-
-    /// Chooses another producer ID and target partition for dead letters, and has that choice committed.
-    pub(crate) fn set_writer(&mut self, writer: DeadLetterWriter) {
-        self.dead_letters.replace_writer(writer);
-        self.changes.force_commit();
-    }
-
-    /// Forgets the oldest message IDs if the IDs outnumber the unsettled records. Call this when the state's size limit
-    /// prevents further reads. Otherwise the IDs alone would stall the queue until they expire.
-    pub(crate) fn make_room(&mut self) {
-        let committed = self.records.committed();
-        let unsettled = self.records.tracked().len() + committed.delayed.len() + committed.blocked.len();
-        if unsettled < self.message_ids.len() && self.records.available().len() == 0 && self.changes.is_empty() {
-            self.message_ids.forget_oldest();
-            self.changes.advance_frontier(self.records.position(), 0);
-        }
-    }
+    // Retention
 
     /// Forgets old history. Also commits the read position past skipped records, so that retention can delete them.
     pub(crate) fn clean_up(&mut self, demands: CleanUp, now: Option<&RunningTime>) {
@@ -1211,85 +1114,206 @@ impl Dispatcher {
         }
     }
 
-    /// Gives a record its exported state, unless it already has one. Call this by ascending offset, which is the order
-    /// of a key's records.
-    pub(crate) fn import(
+    // Time, and the reasons for which records wait
+
+    /// Notes the time, and follows a jump.
+    pub(crate) fn note_time(&mut self, now: Now) {
+        match self.expiry.note_time(now) {
+            // The cached records were read by a clock that was ahead.
+            Some(TimeJump::Back) => self.records.cache_mut().start_lifetimes_by(now.ms),
+            Some(TimeJump::Forward) => self.records.advance_timers(now),
+            None => {}
+        }
+    }
+
+    /// Notes the time that the cluster has lost, and the append time of the partition's last entry.
+    pub(crate) fn note_cluster_time(&mut self, cluster: Option<RunningTime>, last_append_ms: i64) {
+        self.expiry.note_cluster_time(cluster, last_append_ms);
+    }
+
+    /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
+    pub(crate) fn note_members(&mut self, has_members: bool) {
+        self.expiry.note_members(has_members);
+        self.records.cache_mut().note_members(has_members);
+    }
+
+    /// Notes whether a member has room for a record. Call it before and after deliveries.
+    pub(crate) fn note_demand(&mut self, is_wanted: bool, now: Now) {
+        let is_wanted = is_wanted && !self.policy.is_paused;
+        // A member without room may only be waiting for the commit of its settlements.
+        let is_attended = is_wanted || self.expiry.has_members() && !self.policy.is_paused;
+        let is_interrupted = self.locks.paused_until().is_some() || is_attended && self.is_interrupted(now);
+
+        self.expiry.note_demand(is_wanted, is_interrupted, &self.policy, now.instant);
+    }
+
+    /// Notes whether the queue has a topic for dead letters. Without one, it drops expired records.
+    pub(crate) fn note_dead_letter_topic(&mut self, has_dead_letter_topic: bool) {
+        self.expiry.note_dead_letter_topic(has_dead_letter_topic);
+    }
+
+    /// Adds a period in which this broker did not run, or the partition had no majority or could not be read.
+    pub(crate) fn note_outage(&mut self, period: Range<Instant>) {
+        self.expiry.note_outage(period);
+    }
+
+    /// Gives the members of the previous leader time to reach this one.
+    pub(crate) fn await_members(&mut self, now: Now) {
+        self.expiry.await_members(now.instant);
+    }
+
+    /// Returns the lost time for the next dispatcher.
+    pub(crate) fn lost_time(&self) -> LostTime {
+        self.expiry.lost_time().clone()
+    }
+
+    /// Continues with the time that the partition has lost before this dispatcher.
+    pub(crate) fn inherit_lost_time(&mut self, lost: LostTime) {
+        self.expiry.inherit_lost_time(lost);
+    }
+
+    // Commits
+
+    /// Returns a ticket that covers all decisions made so far. Pass it to `is_committed` to learn when they are
+    /// durable.
+    pub(crate) fn ticket(&self) -> Ticket {
+        self.changes.ticket()
+    }
+
+    /// Checks whether all decisions up to a ticket are committed.
+    pub(crate) fn is_committed(&self, ticket: Ticket) -> bool {
+        self.changes.is_committed(ticket)
+    }
+
+    /// Returns the next change to commit, if there is one. Returns `None` while the previous change is in flight.
+    pub(crate) fn next_change(&mut self, now: Now) -> Option<QueueChange> {
+        if !self.changes.can_propose() {
+            return None;
+        }
+
+        let QueueSummary { version, frontier, .. } = *self.records.committed();
+        let mut change = QueueChange {
+            queue: self.queue,
+            version,
+            frontier,
+            seek: (version == 0).then_some(Seek { offset: frontier, last_lock: 0 }),
+            lock_blocks: self.locks.reserved_blocks(),
+            dead_letter_writer: self.dead_letters.new_writer(),
+            ..QueueChange::default()
+        };
+        self.changes.propose(&mut change, &self.records, &mut self.message_ids, self.locks.last_id(), now.instant);
+        Some(change)
+    }
+
+    /// Commits where a queue without state starts, so that the next leader does not choose a later offset.
+    pub(crate) fn commit_start(&mut self) {
+        self.changes.advance_frontier(self.records.committed().frontier, 0);
+    }
+
+    /// Checks whether the change in flight is a seek. After its commit, a new dispatcher must replace this one.
+    pub(crate) fn is_seeking(&self) -> bool {
+        self.changes.is_seeking()
+    }
+
+    /// Calls `count` for the records that the change in flight removes. Call it once that is committed, and before
+    /// [`Dispatcher::committed`].
+    pub(crate) fn count_removals(&self, has_dead_letter_topic: bool, count: impl FnMut(Removal, u64)) {
+        self.changes.count_removals(&self.records, has_dead_letter_topic, count);
+    }
+
+    /// Applies the in-flight change, now committed at log index `index`. `summary` is the state after that entry. Calls
+    /// `decided` for each record whose decision is now durable.
+    pub(crate) fn committed(
         &mut self,
-        saved: &v1::SavedRecord,
-        terms: Option<&Terms>,
-        may_grow: bool,
+        index: RaftIndex,
+        summary: QueueSummary,
         now: Now,
-    ) -> Changed {
-        let offset = Offset::new(saved.offset);
-        if self.changes.has_seek() {
-            return Changed::Full;
-        }
-        if saved.is_settled {
-            return self.change(offset, RecordAction::Settle, terms, may_grow);
+        mut decided: impl FnMut(Offset),
+    ) {
+        let Some(updates) = self.changes.finish_commit() else { return };
+        self.admission.note_commit(&summary);
+        self.dead_letters.note_commit(&summary);
+        self.records.set_committed(summary);
+
+        let mut freed_keys = Vec::new();
+        for _ in 0..updates {
+            let Some((offset, decision)) = self.changes.pop_committed() else { continue };
+            decided(offset);
+            if let Decision::Keep(state, failure) = decision {
+                let last_failure = failure.map(|_| index).or(state.last_failure);
+                self.records.set_state(offset, UnsettledRecord { last_failure, ..state });
+                self.enter(offset, now);
+            } else if let Some(order) = self.records.untrack(offset, &decision, &self.policy) {
+                freed_keys.extend(order.key().map(|_| order));
+            }
         }
 
-        if self.records.has_state(offset) || offset >= self.records.committed().known_from {
-            return Changed::No;
+        for order in freed_keys {
+            self.unblock(order, now);
         }
-        let Some(terms) = terms.filter(|_| !self.retention.has_deleted(offset)) else { return Changed::Missing };
-        if !may_grow || !admission::has_operator_room(&self.records, &self.policy) {
-            return Changed::Full;
-        }
+        self.changes.shrink();
+    }
 
-        let order = if saved.is_reset { terms.order.reset() } else { terms.order };
-        let mut state = UnsettledRecord { order, attempts: saved.attempts, ..UnsettledRecord::default() };
-        if saved.attempts > 0 || saved.due_ms.is_some() {
-            // As after a reset, no member holds this lock ID. It keeps the record from being parked without its state.
-            state.lock_id = self.locks.next_id();
-        }
+    // Changes of a single record
 
-        let is_blocked = self.records.keys().is_busy(order);
-        self.track(offset, state);
-        if is_blocked {
-            self.decide(offset, Decision::Block);
-        } else if let Some(obstacle) = self.obstacle(&Candidate { offset, state: &state, terms }, now)
-            && !matches!(obstacle, Obstacle::Unconfirmed)
-        {
-            self.hold_back(offset, obstacle, now);
+    /// Starts to track a record. The caller must then call [`Dispatcher::enter`] or [`Dispatcher::decide`].
+    fn track(&mut self, offset: Offset, state: UnsettledRecord) {
+        self.records.track(offset, state, self.expiry.arrived());
+    }
+
+    /// Lets a record take part in deliveries, timers or dead-lettering, depending on its phase.
+    fn enter(&mut self, offset: Offset, now: Now) {
+        if !self.records.enter(offset, &self.policy, now) {
+            self.end_dead(offset);
+        }
+    }
+
+    /// Unblocks the oldest record waiting for a key, unless another record with that key is still in progress. This
+    /// needs no commit, because a new leader would choose the same record.
+    fn unblock(&mut self, order: RecordOrder, now: Now) {
+        let Some(offset) = self.records.unpark_next_of_key(order) else { return };
+
+        // An operator's reset must invalidate the record's earlier locks by assigning a new lock ID. A blocked record
+        // stores no lock ID, so `restart` assigns it now.
+        if self.records.get(offset).is_some_and(|record| record.state.order.is_reset()) {
+            self.restart(offset);
         } else {
-            self.move_to(offset, saved.due_ms.map_or(RecordPhase::Available, |due_ms| RecordPhase::Waiting { due_ms }));
+            self.enter(offset, now);
         }
-        Changed::Yes
     }
 
-    /// Returns upper bounds on the size of the queue's state, as (encoded bytes, bytes in memory). The encoded size
-    /// includes the records that are not committed yet.
-    pub(crate) fn bytes(&self) -> (usize, usize) {
-        let maps = self.records.committed().bytes();
-        let records = self.records.tracked().len();
-        let ids = self.message_ids.len();
-        let encoded = maps + records * RECORD_ENCODED_BYTES + ids * MESSAGE_ID_ENCODED_BYTES;
-
-        let for_ids = (ids + self.length.id_count()) * MESSAGE_ID_MEMORY_BYTES;
-        let for_sizes = self.records.sizes().parked().len() * PARKED_SIZE_MEMORY_BYTES;
-        let memory = maps + records * RECORD_MEMORY_BYTES + for_ids + for_sizes + self.records.cache().bytes();
-
-        (encoded, memory)
-    }
-
-    /// Returns the records, for questions about them.
-    pub(crate) const fn records(&self) -> &RecordTable {
-        &self.records
-    }
-
-    /// Returns a view for reports on records.
-    pub(crate) const fn status(&self) -> Status<'_> {
-        Status::new(&self.records, self.retention.log_start())
-    }
-
-    /// Counts the records below `end` by state, and reports the limits. Iterates over all tracked records.
-    pub(crate) fn describe(&self, end: Offset) -> v1::QueuePartition {
-        let counts = self.status().counts(end, self.admission.next_delayed_ms());
-        v1::QueuePartition {
-            state_bytes: (self.bytes().0 - self.records.committed().chunk_bytes()) as u64,
-            is_full: self.admission.is_full(&self.records, &self.policy, counts.unread > 0),
-            length: self.policy.length_bytes_max.map(|_| self.length.describe(&self.records)),
-            ..counts
+    /// Queues a change to a record's state for the next commit. The record must be tracked, and must have no other
+    /// uncommitted decision.
+    fn decide(&mut self, offset: Offset, decision: Decision) {
+        if self.records.begin_decision(offset, &decision) {
+            self.changes.push_decision(offset, decision, self.records.position());
         }
+    }
+
+    /// Decides that a record moves to another phase.
+    fn move_to(&mut self, offset: Offset, phase: RecordPhase) {
+        let Some(record) = self.records.get(offset) else { return };
+        self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..record.state }, None));
+    }
+
+    /// Decides that a record is settled.
+    fn end(&mut self, offset: Offset, ending: Ending) {
+        self.decide(offset, Decision::End(ending, None));
+    }
+
+    /// Decides that a dead record is settled.
+    fn end_dead(&mut self, offset: Offset) {
+        let last_failure = self.records.get(offset).and_then(|record| record.state.last_failure);
+        self.end(offset, Ending::Dead { last_failure: last_failure.unwrap_or_default() });
+    }
+
+    /// Marks a record for the dead-letter topic, without counting a failed delivery attempt.
+    fn dead_letter(&mut self, offset: Offset, cause: FailureCause, reason: Option<Arc<str>>) {
+        let Some(state) = self.records.get(offset).map(|record| record.state) else { return };
+
+        let failure =
+            Failure { offset, attempts: state.attempts, cause, member: None, reason, previous: state.last_failure };
+        let phase = self.dead_letters.next_phase(cause);
+        self.decide(offset, Decision::Keep(UnsettledRecord { phase, ..state }, Some(Box::new(failure))));
     }
 }
