@@ -150,3 +150,40 @@ pub(super) fn has_operator_room(records: &RecordTable, policy: &QueuePolicy) -> 
 fn next_delayed_ms(summary: &QueueSummary) -> Option<i64> {
     summary.delayed.value_min().map(|bits| Delay::from_bits(bits).due_ms)
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::{START_MS, at, policy, start, table};
+
+    #[test]
+    fn reads_fill_the_room_that_is_left_and_stop_for_a_seek() {
+        let records = table(&[1; 4]);
+        let admission = Admission::new(records.committed());
+        let mut changes = PendingChanges::new(at(0));
+        assert_eq!(admission.wanted(&records, &changes, &policy("unsettled_max=10"), true), 6);
+
+        changes.request_seek(at(0));
+        assert_eq!(admission.wanted(&records, &changes, &policy("unsettled_max=10"), true), 0);
+    }
+
+    #[test]
+    fn overdue_records_are_woken_in_portions_and_go_before_unread_ones() {
+        let mut committed = QueueSummary { frontier: at(15), ..QueueSummary::default() };
+        for offset in 0..15 {
+            committed.delayed.insert(at(offset), Delay { due_ms: START_MS, priority: 0 }.bits());
+        }
+        let mut admission = Admission::new(&committed);
+        let records = RecordTable::new(committed);
+        let mut changes = PendingChanges::new(at(15));
+        let policy = policy("unsettled_max=10");
+
+        assert_eq!(admission.due(&records, &changes, &policy, true, start()).map(|due| due.len()), Some(10));
+        assert_eq!(admission.wanted(&records, &changes, &policy, true), 0);
+
+        changes.force_commit();
+        admission.note_woken(changes.ticket());
+        assert_eq!(admission.due(&records, &changes, &policy, true, start()), None);
+    }
+}

@@ -443,3 +443,58 @@ impl RecordLists {
         change.failures.sort_by_key(|failure| failure.offset);
     }
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::{at, table};
+
+    fn propose(changes: &mut PendingChanges, records: &RecordTable) -> QueueChange {
+        let mut change = QueueChange::default();
+        assert!(changes.can_propose());
+        changes.propose(&mut change, records, &mut MessageIds::default(), 9, Instant::now());
+        change
+    }
+
+    #[test]
+    fn a_commit_covers_only_the_updates_that_were_made_before_its_proposal() {
+        let records = table(&[1, 1]);
+        let mut changes = PendingChanges::new(at(0));
+        changes.push_decision(at(0), Decision::End(Ending::Accepted, None), records.position());
+        let first = changes.ticket();
+
+        assert_eq!(propose(&mut changes, &records).frontier, at(1));
+        changes.push_decision(at(1), Decision::End(Ending::Accepted, None), records.position());
+        let second = changes.ticket();
+        assert!(!changes.can_propose() && !changes.is_committed(first));
+
+        assert_eq!(changes.finish_commit(), Some(1));
+        assert!(changes.is_committed(first) && !changes.is_committed(second));
+    }
+
+    #[test]
+    fn a_decision_on_an_unread_record_does_not_move_the_frontier() {
+        let records = table(&[]);
+        let mut changes = PendingChanges::new(at(0));
+        changes.push_decision(at(5), Decision::End(Ending::Accepted, None), records.position());
+
+        let change = propose(&mut changes, &records);
+        assert_eq!((change.frontier, change.endings.get(at(5))), (at(0), Some(Ending::Accepted.bits())));
+    }
+
+    #[test]
+    fn a_seek_waits_for_earlier_updates() {
+        let records = table(&[]);
+        let mut changes = PendingChanges::new(at(0));
+        changes.force_commit();
+        assert!(changes.request_seek(at(3)) && !changes.request_seek(at(4)));
+
+        assert_eq!(propose(&mut changes, &records).seek, None);
+        changes.finish_commit();
+        changes.pop_committed();
+
+        assert_eq!(propose(&mut changes, &records).seek, Some(Seek { offset: at(3), last_lock: 9 }));
+        assert!(changes.is_seeking());
+    }
+}

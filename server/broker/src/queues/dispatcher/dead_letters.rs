@@ -40,3 +40,37 @@ impl DeadLetters {
         self.new_writer.take_if(|writer| committed.dead_letter_writer == Some(*writer));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_proto::ids::{PartitionId, ProducerId};
+
+    use super::*;
+
+    #[test]
+    fn numbers_continue_after_the_committed_ones() {
+        let mut committed = QueueSummary::default();
+        committed.totals.dead = 5;
+        let mut dead_letters = DeadLetters::new(&committed);
+
+        let cause = FailureCause::Rejected;
+        assert_eq!(dead_letters.next_phase(cause), RecordPhase::Dead { number: 5, cause });
+        assert_eq!(dead_letters.next_phase(cause), RecordPhase::Dead { number: 6, cause });
+    }
+
+    #[test]
+    fn there_is_no_writer_until_its_replacement_is_committed() {
+        let [old, new] =
+            [1, 2].map(|id| Some(DeadLetterWriter { producer: ProducerId::new(id), partition: PartitionId::new(0) }));
+        let mut committed = QueueSummary { dead_letter_writer: old, ..QueueSummary::default() };
+        let mut dead_letters = DeadLetters::new(&committed);
+
+        dead_letters.replace_writer(new.unwrap());
+        dead_letters.note_commit(&committed);
+        assert_eq!(dead_letters.writer(&committed), None);
+
+        committed.dead_letter_writer = new;
+        dead_letters.note_commit(&committed);
+        assert_eq!(dead_letters.writer(&committed), new);
+    }
+}

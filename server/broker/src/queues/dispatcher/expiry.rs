@@ -275,3 +275,50 @@ impl Expiry {
         self.cluster_time(policy).is_some_and(|time| time.disputed(now_ms).any(|lost| lost.contains(&deadline_ms)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_raft::queues::UnsettledRecord;
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::{START_MS, at, certain, policy, start, table};
+    use crate::queues::record::Terms;
+
+    #[test]
+    fn an_outage_extends_a_time_to_live_but_not_a_deadline() {
+        let start = start();
+        let now = certain(start.instant + Duration::from_secs(5), START_MS + 5000);
+        let mut expiry = Expiry::default();
+        expiry.note_outage(start.instant + Duration::from_secs(1)..start.instant + Duration::from_secs(4));
+        let expires_ms = |terms| {
+            let record = Candidate { offset: at(0), state: &UnsettledRecord::default(), terms: &terms };
+            expiry.expires_ms(&record, &table(&[1]), &policy(""), now)
+        };
+
+        let lifetime = Some(Lifetime { from_ms: START_MS, ttl: Duration::from_secs(10) });
+        assert_eq!(expires_ms(Terms { lifetime, ..Terms::default() }), Some(START_MS + 13_000));
+        assert_eq!(
+            expires_ms(Terms { deadline_ms: Some(START_MS + 10_000), ..Terms::default() }),
+            Some(START_MS + 10_000)
+        );
+    }
+
+    #[test]
+    fn only_a_confirmed_time_expires_a_record() {
+        let terms = Terms { deadline_ms: Some(START_MS), ..Terms::default() };
+        let record = Candidate { offset: at(0), state: &UnsettledRecord::default(), terms: &terms };
+        let obstacle = |now| Expiry::default().obstacle(&record, &table(&[1]), &policy(""), now);
+
+        assert!(matches!(obstacle(start()), Some(Obstacle::Expired(_))));
+        assert!(matches!(obstacle(Now { confirmed: None, ..start() }), Some(Obstacle::Unconfirmed)));
+    }
+
+    #[test]
+    fn a_small_drift_is_no_jump() {
+        let instant = Instant::now();
+        let mut expiry = Expiry::default();
+
+        let jumps = [0, 2000, 4001, 4000].map(|ms| expiry.note_time(certain(instant, START_MS + ms)));
+        assert_eq!(jumps, [None, None, Some(TimeJump::Forward), Some(TimeJump::Back)]);
+    }
+}

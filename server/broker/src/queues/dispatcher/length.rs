@@ -220,3 +220,33 @@ fn not_due(records: &RecordTable, changes: &PendingChanges) -> usize {
     }
     count
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::{at, policy, table};
+
+    #[test]
+    fn the_oldest_records_go_until_the_others_fit() {
+        let records = table(&[5, 1, 1, 4]);
+        let excess = |configs| LengthLimit::default().excess(&records, &PendingChanges::new(at(0)), &policy(configs));
+
+        assert_eq!(excess("length_max=4 length_bytes_max=11"), None);
+        assert_eq!(excess("length_max=1 length_bytes_max=5"), Some(Excess::Records(3)));
+        assert_eq!(excess("length_bytes_max=5"), Some(Excess::Bytes(6)));
+
+        assert_eq!(Excess::Records(3).oldest(&records, 2), [at(0), at(1)]);
+        assert_eq!(Excess::Bytes(6).oldest(&records, 10), [at(0), at(1)]);
+        assert_eq!(Excess::Bytes(7).oldest(&records, 10), [at(0), at(1), at(2)]);
+    }
+
+    #[test]
+    fn a_refusing_queue_is_full_where_its_room_ends() {
+        let full_at = |configs| LengthLimit::default().full_at(&table(&[2, 2]), &policy(configs));
+
+        assert_eq!(full_at("length_max=5"), None);
+        assert_eq!(full_at("length_max=5 on_overflow=refuse"), Some(at(5)));
+        assert_eq!(full_at("length_max=5 length_bytes_max=4 on_overflow=refuse"), Some(at(2)));
+    }
+}

@@ -164,3 +164,52 @@ impl Locks {
         std::mem::take(&mut self.notices)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_raft::queues::QueueNumber;
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::{at, start};
+
+    fn locks(epoch: u32, delivered_end: u64, state: &QueueState) -> Locks {
+        let takeover = Takeover {
+            queue: QueueNumber::new(1),
+            epoch: LeaderEpoch::new(epoch),
+            last_lock: 0,
+            delivered_end: at(delivered_end),
+            jitter_seed: 1,
+        };
+        Locks::new(&takeover, state, start())
+    }
+
+    #[test]
+    fn a_new_leader_inherits_only_locks_that_an_earlier_one_may_have_issued() {
+        let old_id = locks(1, 0, &QueueState::default()).issue(at(4), 0, Instant::now());
+        let mut next = locks(2, 5, &QueueState::default());
+        let new_id = next.next_id();
+
+        assert!(next.may_be_inherited(at(4), old_id));
+        assert!(!next.may_be_inherited(at(5), old_id));
+        assert!(!next.may_be_inherited(at(4), new_id));
+
+        let after_seek = QueueState { fenced_locks: old_id, ..QueueState::default() };
+        assert!(!locks(2, 5, &after_seek).may_be_inherited(at(4), old_id));
+    }
+
+    #[test]
+    fn only_a_leader_whose_predecessor_may_have_delivered_starts_paused() {
+        let is_paused =
+            |epoch, delivered_end| locks(epoch, delivered_end, &QueueState::default()).paused_until().is_some();
+        assert_eq!([is_paused(1, 5), is_paused(2, 0), is_paused(2, 5)], [false, false, true]);
+    }
+
+    #[test]
+    fn a_second_delivery_supersedes_the_first_lock() {
+        let mut locks = locks(1, 0, &QueueState::default());
+        let first = locks.issue(at(0), 0, Instant::now());
+        let second = locks.issue(at(0), first, Instant::now());
+
+        assert_eq!([first, second, second + 1].map(|id| locks.may_be_latest(id)), [false, true, false]);
+    }
+}

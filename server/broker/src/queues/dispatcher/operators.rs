@@ -72,3 +72,24 @@ pub(super) fn check_untracked(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::{at, table};
+
+    #[test]
+    fn a_reset_needs_a_record_that_retention_will_keep() {
+        let records = table(&[1, 1]);
+        let mut retention = Retention::default();
+        retention.set_evict_below(at(1));
+        let check =
+            |offset, only_dead| check_reset(&records, &retention, at(offset), only_dead, Some(&Terms::default()));
+
+        assert_eq!(check(0, false), Err(Changed::Missing));
+        assert_eq!(check(1, false), Ok(RecordOrder::default().reset()));
+        assert_eq!(check(1, true), Err(Changed::No));
+        assert_eq!(check(2, false), Err(Changed::No));
+    }
+}

@@ -758,3 +758,45 @@ impl Tracked {
 const fn is_waiting(phase: RecordPhase) -> bool {
     matches!(phase, RecordPhase::Available | RecordPhase::Waiting { .. })
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_raft::queues::Ending;
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::{at, policy, start, table};
+
+    #[test]
+    fn a_decision_takes_its_record_out_of_the_deliveries_and_the_length_at_once() {
+        let mut records = table(&[3, 4]);
+        let decision = Decision::End(Ending::Cancelled, None);
+
+        assert!(records.begin_decision(at(0), &decision));
+        assert_eq!((records.available().next(), records.length(), records.sizes().bytes()), (Some(at(1)), 1, 4));
+        assert!(records.is_tracked(at(0)));
+
+        records.untrack(at(0), &decision, &policy(""));
+        assert!(!records.is_tracked(at(0)));
+    }
+
+    #[test]
+    fn a_lock_gets_its_timer_when_it_is_committed_and_only_its_holder_moves_it() {
+        let mut records = table(&[1]);
+        let policy = policy("lock_ms=10s");
+        let now = start();
+        let [holder, other] = ["a", "b"].map(|member| Holder::new(member, "test", false, false));
+        let lock = UncommittedLock { since: now.instant, offset: at(0), lock_id: 7 };
+
+        records.acquire(at(0), &holder, &policy, now, |_| 7).unwrap();
+        assert_eq!(records.start_lock_timer(&lock, &policy, |_| false), LockTimer::NotDue);
+        assert_eq!(records.next_timer(), None);
+        assert_eq!(records.start_lock_timer(&lock, &policy, |_| true), LockTimer::Started);
+
+        let later = Now { instant: now.instant + Duration::from_secs(4), ..now };
+        assert!(records.renew(at(0), 7, &other, &policy, later).is_none());
+        assert_eq!(records.next_timer(), Some(now.instant + policy.lock));
+        assert!(records.renew(at(0), 7, &holder, &policy, later).is_some());
+        assert_eq!(records.pop_timeout(now.instant + policy.lock), None);
+        assert_eq!(records.pop_timeout(later.instant + policy.lock), Some((at(0), Timeout::Lock)));
+    }
+}

@@ -91,3 +91,25 @@ impl Retention {
 pub(super) fn eviction_room(records: &RecordTable, changes: &PendingChanges) -> usize {
     EVICTING_MAX.saturating_sub(changes.len() + records.dead_offsets().len())
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::queues::dispatcher::Holder;
+    use crate::queues::dispatcher::tests::leader::{at, policy, start, table};
+
+    #[test]
+    fn eviction_spares_held_records_and_waits_for_a_seek() {
+        let mut records = table(&[1; 4]);
+        records.acquire(at(1), &Holder::new("a", "test", false, false), &policy(""), start(), |_| 1).unwrap();
+        let mut changes = PendingChanges::new(at(0));
+        let mut retention = Retention::default();
+        retention.set_log_start(at(1));
+        retention.set_evict_below(at(3));
+        assert_eq!(retention.evictable(&records, &changes), [at(0), at(2)]);
+
+        changes.request_seek(at(0));
+        assert_eq!(retention.evictable(&records, &changes), []);
+    }
+}

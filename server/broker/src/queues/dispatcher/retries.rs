@@ -73,3 +73,29 @@ pub(super) fn losses_max(policy: &QueuePolicy) -> u32 {
 pub(super) fn shared_attempts_max(policy: &QueuePolicy) -> u32 {
     policy.attempts_max.map_or(SHARED_ATTEMPTS_MAX, |max| max.saturating_sub(1).max(1))
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::policy;
+
+    #[test]
+    fn the_backoff_doubles_up_to_its_maximum_and_loses_at_most_half_to_jitter() {
+        let policy = policy("backoff_ms=1s backoff_max_ms=5s");
+        let mut backoff = Backoff::new(1);
+
+        for (attempts, full_ms) in [(0, 1000), (1, 2000), (2, 4000), (3, 5000), (u32::MAX, 5000)] {
+            let delay_ms = backoff.delay(attempts, &policy).as_millis();
+            assert!((full_ms / 2..=full_ms).contains(&delay_ms), "{delay_ms} ms after {attempts} attempts");
+        }
+    }
+
+    #[test]
+    fn snoozes_never_use_up_the_free_releases() {
+        let repeat = |phase| (0..RELEASES_FREE).fold(UnsettledRecord::default(), |state, _| released(state, phase));
+
+        assert!(has_free_releases(&repeat(RecordPhase::Waiting { due_ms: 0 })));
+        assert!(!has_free_releases(&repeat(RecordPhase::Available)));
+    }
+}

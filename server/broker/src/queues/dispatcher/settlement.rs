@@ -83,3 +83,29 @@ pub(super) fn has_ended_as(records: &RecordTable, offset: Offset, outcome: &Outc
         None => offset < records.position() && !records.is_parked(offset),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_raft::queues::UnsettledRecord;
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::{at, policy, start, table};
+
+    #[test]
+    fn after_its_lock_has_ended_only_an_accept_or_reject_counts() {
+        let mut records = table(&[1]);
+        let holder = Holder::new("a", "test", false, false);
+        let answer = |records: &RecordTable, lock_id, outcome| {
+            check(records.get(at(0)).unwrap(), lock_id, &holder, &outcome, start())
+        };
+
+        records.acquire(at(0), &holder, &policy(""), start(), |_| 7).unwrap();
+        assert_eq!(answer(&records, 7, Outcome::Release), Settled::Pending { held_ms: Some(0) });
+        assert_eq!(answer(&records, 6, Outcome::Release), Settled::Refused);
+
+        records.set_state(at(0), UnsettledRecord { lock_id: 7, ..UnsettledRecord::default() });
+        assert_eq!(answer(&records, 7, Outcome::Release), Settled::Already);
+        assert_eq!(answer(&records, 7, Outcome::Accept { result: None }), Settled::Pending { held_ms: None });
+        assert_eq!(answer(&records, 7, Outcome::Reject { reason: None }), Settled::Pending { held_ms: None });
+    }
+}

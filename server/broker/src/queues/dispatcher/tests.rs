@@ -5,7 +5,7 @@ mod failover;
 mod headers;
 mod history;
 mod isolation;
-mod leader;
+pub(super) mod leader;
 mod length;
 mod model;
 mod operators;

@@ -45,3 +45,24 @@ pub(super) struct EndedTransaction {
     pub(super) outcome: TransactionOutcome,
     pub(super) offsets: Vec<Offset>,
 }
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::queues::dispatcher::tests::leader::at;
+
+    #[test]
+    fn only_transactions_with_an_outcome_are_taken() {
+        let [ended, open] = [1, 2].map(ProducerId::new);
+        let mut transactions = Transactions::default();
+        for (producer_id, offset) in [(ended, 3), (open, 2), (ended, 1)] {
+            transactions.add(producer_id, at(offset));
+        }
+
+        let outcome = TransactionOutcome::Commit;
+        let taken = transactions.take_ended(|producer_id| (producer_id == ended).then_some(outcome));
+        assert_eq!(taken, [EndedTransaction { producer_id: ended, outcome, offsets: vec![at(3), at(1)] }]);
+        assert!(transactions.contains(open) && !transactions.contains(ended));
+    }
+}

@@ -9,15 +9,18 @@ use tidelog_proto::api::v1::{self, RecordAction, RecordState};
 use tidelog_proto::batch::{Record, RecordHeader};
 use tidelog_proto::ids::{LeaderEpoch, Offset, RaftIndex};
 use tidelog_raft::metadata::{QueueConfigs, QueuePolicy, canonical_queue_config};
-use tidelog_raft::queues::{FailureCause, PartitionQueues, QueueChange, QueueNumber, QueueState};
+use tidelog_raft::queues::{
+    FailureCause, PartitionQueues, QueueChange, QueueNumber, QueueState, QueueSummary, UnsettledRecord,
+};
 use tidelog_raft::{ConfirmedTime, RunningTime};
 use tokio::time::Instant;
 
+use crate::queues::dispatcher::records::RecordTable;
 use crate::queues::dispatcher::{Changed, CleanUp, Dispatcher, Holder, Notice, Now, Outcome, Settled, Takeover};
 use crate::queues::record::{QueuedRecord, Terms};
 
 /// The wall clock at the start of a test.
-pub(super) const START_MS: i64 = 1_800_000_000_000;
+pub(crate) const START_MS: i64 = 1_800_000_000_000;
 
 /// The size of every record.
 pub(super) const RECORD_BYTES: usize = 100;
@@ -55,17 +58,36 @@ pub(super) struct Leader {
     notices: Vec<Notice>,
 }
 
-pub(super) const fn at(offset: u64) -> Offset {
+pub(crate) const fn at(offset: u64) -> Offset {
     Offset::new(offset)
 }
 
 /// Returns a time that a majority confirms.
-pub(super) const fn certain(instant: Instant, ms: i64) -> Now {
+pub(crate) const fn certain(instant: Instant, ms: i64) -> Now {
     Now { instant, ms, confirmed: Some(ConfirmedTime::assumed(ms)) }
 }
 
+/// Returns the time at the start of a test.
+pub(crate) fn start() -> Now {
+    certain(Instant::now(), START_MS)
+}
+
+/// Returns a table in which records with values of these sizes were read, and are available.
+pub(crate) fn table(value_sizes: &[u32]) -> RecordTable {
+    let mut records = RecordTable::new(QueueSummary::default());
+    records.advance_position(at(value_sizes.len() as u64));
+    for (offset, value_bytes) in (0..).zip(value_sizes) {
+        let terms = Terms { value_bytes: *value_bytes, ..Terms::default() };
+        records.track_read(at(offset), UnsettledRecord::default(), &terms, None);
+        assert!(records.enter(at(offset), &policy(""), start()));
+        let content = v1::Record { offset, ..v1::Record::default() };
+        records.cache_mut().offer(QueuedRecord { content, bytes: RECORD_BYTES, terms });
+    }
+    records
+}
+
 /// Parses configs such as `order=key lock_ms=1s`.
-pub(super) fn policy(configs: &str) -> Arc<QueuePolicy> {
+pub(crate) fn policy(configs: &str) -> Arc<QueuePolicy> {
     let pairs = configs.split_whitespace().map(|pair| pair.split_once('=').unwrap());
     let changes: Vec<_> = pairs.map(|(key, value)| canonical_queue_config(key, Some(value.to_owned()))).collect();
     Arc::new(QueueConfigs::default().altered(&changes).unwrap().policy())
