@@ -8,22 +8,22 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::FuturesUnordered;
-use tidelog_proto::api::v1;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, RaftIndex};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
 use tidelog_raft::queues::QueueChange;
 use tidelog_raft::{ProduceError, TransferDelay};
-use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::{Command, Counters};
 use super::dispatcher::{CleanUp, Holder, LostTime, Now};
-use super::members::{Members, StreamId};
-use super::partition::{LedPartition, MessageNumber, now};
+use super::members::Members;
+use super::partition::{LedPartition, now};
 use super::reader::{FoundRecords, NewRecords};
 use crate::cold::ReadFailure;
 use crate::replicas::Node;
 
+mod answers;
 mod commit;
 mod dead_letters;
 mod delivery;
@@ -34,6 +34,7 @@ mod report;
 mod settlements;
 pub(crate) mod supervisor;
 
+use answers::PendingAnswers;
 use dead_letters::Copied;
 use rate::RateLimit;
 pub(super) use settlements::{REASON_BYTES_MAX, not_leader};
@@ -83,19 +84,6 @@ enum Done {
     Transfer(TransferDelay),
 }
 
-/// The pending answer to a `Settlements` message. It is sent once all outcomes are committed.
-#[derive(Debug)]
-struct Unanswered {
-    stream: StreamId,
-    holder: Arc<Holder>,
-    received: Instant,
-    /// How many parts of the message still wait for a commit. The answer is sent when this reaches 0.
-    remaining: usize,
-    result: v1::SettlementResult,
-    /// Reserves memory for the refusals in `result`.
-    reserved: Option<OwnedSemaphorePermit>,
-}
-
 struct QueueTask {
     node: Arc<Node>,
     queue: Arc<Queue>,
@@ -111,8 +99,7 @@ struct QueueTask {
     members: Members,
     /// When the task last had a member. Taking over a partition also resets it, as the earlier members are unknown.
     last_member: Instant,
-    unanswered: BTreeMap<MessageNumber, Unanswered>,
-    last_message: MessageNumber,
+    answers: PendingAnswers,
     events: FuturesUnordered<BoxFuture<'static, Event>>,
     /// The last lock ID that each partition's previous dispatcher issued, so that the next one does not reuse IDs.
     last_locks: BTreeMap<PartitionId, u64>,
@@ -149,8 +136,7 @@ impl QueueTask {
             lacks_replica: false,
             members: Members::default(),
             last_member: Instant::now(),
-            unanswered: BTreeMap::new(),
-            last_message: MessageNumber::default(),
+            answers: PendingAnswers::default(),
             events: FuturesUnordered::new(),
             last_locks: BTreeMap::new(),
             handed_over: BTreeMap::new(),

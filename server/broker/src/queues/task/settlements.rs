@@ -11,7 +11,8 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId, ProducerId};
 use tidelog_proto::queue::{RESULT_BYTES_MAX, RETRY_DELAY_MAX};
 
-use super::{QueueTask, Unanswered};
+use super::QueueTask;
+use super::answers::Unanswered;
 use crate::participation::{Transaction, transactional_id};
 use crate::queues::dispatcher::{Now, Outcome, Settled};
 use crate::queues::members::{Answers, StreamId};
@@ -63,23 +64,19 @@ impl QueueTask {
         mut unjoined: BTreeMap<usize, v1::Error>,
     ) {
         let Some(holder) = self.members.holder(stream).filter(|_| self.members.is_connected(stream)) else { return };
-        self.last_message.0 += 1;
-        let message = self.last_message;
         let now = now(self.node.clock());
-        let result = v1::SettlementResult { sequence: settlements.sequence, refused: Vec::new() };
-        self.unanswered.insert(
-            message,
-            Unanswered { stream, holder, received: now.instant, remaining: 1, result, reserved: None },
-        );
+        let message = self.answers.begin(stream, holder, settlements.sequence, now.instant);
+
         for (place, item) in settlements.items.iter().enumerate() {
-            match (unjoined.remove(&place), self.unanswered.get_mut(&message)) {
-                (Some(error), Some(unanswered)) => unanswered.refuse_all(item, &error),
+            match (unjoined.remove(&place), self.answers.get_mut(message)) {
+                (Some(error), Some(unanswered)) => refuse_all(unanswered, item, &error),
                 _ => self.settle_item(message, item, now),
             }
         }
+
         self.answer(message);
-        if let Some(waiting) = self.unanswered.get_mut(&message).filter(|waiting| !waiting.result.refused.is_empty()) {
-            waiting.reserved = self.members.reserve_refusals(stream, waiting.result.refused.len());
+        if let Some(unanswered) = self.answers.get_mut(message) {
+            unanswered.reserve_refusals(|count| self.members.reserve_refusals(stream, count));
         }
     }
 
@@ -113,14 +110,14 @@ impl QueueTask {
             Waiter::Deferred(message, item) => (message, item.offset..item.offset + 1),
             Waiter::Call(_) | Waiter::Transfer(_) => return,
         };
-        if let Some(unanswered) = self.unanswered.get_mut(&message) {
+        if let Some(unanswered) = self.answers.get_mut(message) {
             offsets.for_each(|offset| unanswered.refuse(number.get(), offset, not_leader()));
         }
         self.answer(message);
     }
 
     fn settle_item(&mut self, message: MessageNumber, item: &v1::Settlement, now: Now) {
-        let Some(unanswered) = self.unanswered.get_mut(&message) else { return };
+        let Some(unanswered) = self.answers.get_mut(message) else { return };
         let (partition, records) = (item.partition, deliveries(item.offset, item.count, item.lock_id));
         let led = self
             .led
@@ -130,16 +127,16 @@ impl QueueTask {
         let checked = outcome(item).and_then(|outcome| led.and_then(|led| Ok((outcome, producer(item, led)?, led))));
         let (outcome, producer_id, led) = match checked {
             Ok(all) => all,
-            Err(error) => return unanswered.refuse_all(item, &error),
+            Err(error) => return refuse_all(unanswered, item, &error),
         };
         let mut pending: Option<Range<u64>> = None;
         for (offset, lock_id) in records {
             let settled = match outcome.clone() {
                 Some(outcome) => match producer_id {
-                    Some(id) => led.dispatcher.accept_in(id, Offset::new(offset), lock_id, &unanswered.holder, now),
-                    None => led.dispatcher.settle(Offset::new(offset), lock_id, &unanswered.holder, outcome, now),
+                    Some(id) => led.dispatcher.accept_in(id, Offset::new(offset), lock_id, unanswered.holder(), now),
+                    None => led.dispatcher.settle(Offset::new(offset), lock_id, unanswered.holder(), outcome, now),
                 },
-                None if led.dispatcher.renew(Offset::new(offset), lock_id, &unanswered.holder, now) => {
+                None if led.dispatcher.renew(Offset::new(offset), lock_id, unanswered.holder(), now) => {
                     if let Some(v1::settlement::Outcome::Renew(renew)) = &item.outcome {
                         led.dispatcher.note_progress(Offset::new(offset), renew);
                     }
@@ -147,7 +144,7 @@ impl QueueTask {
                 }
                 None => {
                     let record = v1::RevokedRecord { partition, offset, lock_id };
-                    self.members.tell(unanswered.stream, |outgoing| outgoing.revoked.push(record));
+                    self.members.tell(unanswered.stream(), |outgoing| outgoing.revoked.push(record));
                     Settled::Refused
                 }
             };
@@ -167,7 +164,7 @@ impl QueueTask {
                 }
                 Settled::Later => {
                     led.wait(Waiter::Deferred(message, v1::Settlement { offset, lock_id, count: 1, ..item.clone() }));
-                    unanswered.remaining += 1;
+                    unanswered.add_part();
                 }
                 Settled::Already => {}
                 Settled::Refused => {
@@ -181,39 +178,29 @@ impl QueueTask {
         }
         if let Some(offsets) = pending {
             led.wait(Waiter::Settled(message, offsets));
-            unanswered.remaining += 1;
+            unanswered.add_part();
         }
     }
 
     /// Notes that one part of a `Settlements` message is done. After the last part, answers the member and returns the
     /// message's arrival time.
     fn answer(&mut self, message: MessageNumber) -> Option<tokio::time::Instant> {
-        let unanswered = self.unanswered.get_mut(&message)?;
-        unanswered.remaining -= 1;
-        if unanswered.remaining > 0 {
-            return None;
-        }
-        let Unanswered { stream, result, received, .. } = self.unanswered.remove(&message)?;
-        let has_refusals = !result.refused.is_empty();
-        self.members.tell(stream, |outgoing| outgoing.settled.push(result));
+        let answer = self.answers.finish_part(message)?;
+
+        let has_refusals = !answer.result.refused.is_empty();
+        self.members.tell(answer.stream, |outgoing| outgoing.settled.push(answer.result));
         if has_refusals {
             // Send now: if the refusals of several answers were combined, the response could exceed the maximum message
             // size.
             self.members.flush();
         }
-        Some(received)
+        Some(answer.received)
     }
 }
 
-impl Unanswered {
-    fn refuse(&mut self, partition: u32, offset: u64, error: v1::Error) {
-        self.result.refused.push(v1::RefusedSettlement { partition, offset, error: Some(error) });
-    }
-
-    fn refuse_all(&mut self, item: &v1::Settlement, error: &v1::Error) {
-        for (offset, _) in deliveries(item.offset, item.count, item.lock_id) {
-            self.refuse(item.partition, offset, error.clone());
-        }
+fn refuse_all(unanswered: &mut Unanswered, item: &v1::Settlement, error: &v1::Error) {
+    for (offset, _) in deliveries(item.offset, item.count, item.lock_id) {
+        unanswered.refuse(item.partition, offset, error.clone());
     }
 }
 
