@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::FuturesUnordered;
-use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, RaftIndex};
+use tidelog_proto::ids::{Offset, PartitionId, RaftIndex};
 use tidelog_raft::metadata::{MetadataState, Queue, QueuePolicy};
 use tidelog_raft::queues::QueueChange;
 use tidelog_raft::{ProduceError, TransferDelay};
@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::{Command, Counters};
-use super::dispatcher::{CleanUp, Holder, LostTime, Now};
+use super::dispatcher::{CleanUp, Holder, Now};
 use super::members::Members;
 use super::partition::{LedPartition, now};
 use super::reader::{FoundRecords, NewRecords};
@@ -32,12 +32,14 @@ mod rate;
 mod reading;
 mod report;
 mod settlements;
+mod succession;
 pub(crate) mod supervisor;
 
 use answers::PendingAnswers;
 use dead_letters::Copied;
 use rate::RateLimit;
 pub(super) use settlements::{REASON_BYTES_MAX, not_leader};
+use succession::Succession;
 
 /// Maximum number of commands and events that are handled before the results are sent.
 const HANDLED_TOGETHER_MAX: usize = 256;
@@ -101,15 +103,7 @@ struct QueueTask {
     last_member: Instant,
     answers: PendingAnswers,
     events: FuturesUnordered<BoxFuture<'static, Event>>,
-    /// The last lock ID that each partition's previous dispatcher issued, so that the next one does not reuse IDs.
-    last_locks: BTreeMap<PartitionId, u64>,
-    /// For each partition, the leader epoch of its last leadership transfer, and the end of the resulting delivery
-    /// pause. Kept here so that the pause survives a replacement of the dispatcher.
-    handed_over: BTreeMap<PartitionId, (LeaderEpoch, Instant)>,
-    /// The time that each partition has lost, while it has a replica here but no dispatcher.
-    lost: BTreeMap<PartitionId, LostTime>,
-    /// For each partition that another broker leads: that broker, and since when this task knows it.
-    followed: BTreeMap<PartitionId, (BrokerId, Instant)>,
+    succession: Succession,
     /// Up to this time, the broker's standstills are part of the lost time.
     standstills_seen: Instant,
     /// Likewise for the periods in which a partition had no majority.
@@ -138,10 +132,7 @@ impl QueueTask {
             last_member: Instant::now(),
             answers: PendingAnswers::default(),
             events: FuturesUnordered::new(),
-            last_locks: BTreeMap::new(),
-            handed_over: BTreeMap::new(),
-            lost: BTreeMap::new(),
-            followed: BTreeMap::new(),
+            succession: Succession::default(),
             standstills_seen: Instant::now(),
             outages_seen: Instant::now(),
             turn: PartitionId::new(0),

@@ -109,7 +109,7 @@ impl QueueTask {
         for period in self.node.standstills.own(self.standstills_seen) {
             self.standstills_seen = period.end;
             self.led.values_mut().for_each(|led| led.dispatcher.note_outage(period.clone()));
-            self.lost.values_mut().for_each(|lost| lost.add(period.clone()));
+            self.succession.note_broker_outage(&period);
         }
         self.note_outages();
     }
@@ -130,7 +130,7 @@ impl QueueTask {
             for period in self.node.standstills.without_majority(&brokers, since) {
                 match self.led.get_mut(&identity.partition) {
                     Some(led) => led.dispatcher.note_outage(period),
-                    None => self.lost.entry(identity.partition).or_default().add(period),
+                    None => self.succession.note_outage(identity.partition, period),
                 }
             }
         }

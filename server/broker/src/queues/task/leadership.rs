@@ -97,8 +97,7 @@ impl QueueTask {
         self.note_outages();
         let Some(open) = self.node.partitions().get(&self.identity(number)).cloned() else {
             self.give_up(number);
-            self.lost.remove(&number);
-            self.followed.remove(&number);
+            self.succession.note_closed(number);
             return None;
         };
         let now = *open.group.leadership().borrow();
@@ -110,7 +109,7 @@ impl QueueTask {
             if now.is_serving {
                 self.take_over(number, &open, now.epoch);
             } else {
-                self.lost.entry(number).or_default().note(!now.is_settled(self.node.config.node_id), Instant::now());
+                self.succession.note_lost(number, !now.is_settled(self.node.config.node_id), Instant::now());
             }
         }
         Some(now)
@@ -119,13 +118,13 @@ impl QueueTask {
     /// Counts the time in which the previous leader was down as lost. Without a majority for an election, a follower
     /// keeps naming that leader.
     fn note_leader(&mut self, number: PartitionId, leadership: Leadership) {
-        if let Some((leader, since)) = self.followed.remove(&number) {
+        if let Some((leader, since)) = self.succession.take_leader(number) {
             for period in self.node.standstills.of(leader, since) {
-                self.lost.entry(number).or_default().add(period);
+                self.succession.note_outage(number, period);
             }
         }
         if let Some(leader) = leadership.leader.filter(|leader| *leader != self.node.config.node_id) {
-            self.followed.insert(number, (leader, Instant::now()));
+            self.succession.note_leader(number, leader, Instant::now());
         }
     }
 
@@ -137,7 +136,7 @@ impl QueueTask {
         // recovery by release 0.3.0 has left the log shorter without `starts::rewind`.
         let is_capped = state.is_none() && delivered_end < self.queue.start(number);
         let state = state.unwrap_or_else(|| Arc::new(QueueState::new(self.queue.start(number).min(delivered_end))));
-        let last_lock = self.last_locks.get(&number).copied().unwrap_or(0);
+        let last_lock = self.succession.last_lock(number);
         let takeover =
             Takeover { queue, epoch, last_lock, delivered_end, jitter_seed: self.node.host.environment().random_u64() };
         let mut dispatcher = Dispatcher::new(takeover, &state, Arc::clone(&self.policy), now(self.node.clock()));
@@ -145,7 +144,7 @@ impl QueueTask {
         if is_capped {
             dispatcher.commit_start();
         }
-        dispatcher.inherit_lost_time(self.lost.remove(&number).unwrap_or_default());
+        dispatcher.inherit_lost_time(self.succession.take_lost_time(number));
         self.allow_for_store(open, &state, &mut dispatcher);
         dispatcher.note_cluster_time(self.node.clock().running(), open.group.reader().last_append_time_ms());
         dispatcher.note_dead_letter_topic(self.dead_letter_topic().is_some());
@@ -154,10 +153,8 @@ impl QueueTask {
         if is_successor && (delivered_end > self.queue.start(number) || !self.members.is_empty()) {
             dispatcher.await_members(now(self.node.clock()));
         }
-        if let Some((_, until)) =
-            self.handed_over.get(&number).filter(|(of, until)| *of == epoch && *until > Instant::now())
-        {
-            dispatcher.hand_over(*until);
+        if let Some(until) = self.succession.paused_until(number, epoch, Instant::now()) {
+            dispatcher.hand_over(until);
         }
         let memory_bytes_max = usize::try_from(self.node.config.queue_memory_bytes_max).unwrap_or(usize::MAX);
         self.last_generation += 1;
@@ -212,7 +209,7 @@ impl QueueTask {
         let Some(led) = self.led.get_mut(&number) else { return };
         led.dispatcher.hand_over(Instant::now() + TRANSFER_PAUSE);
         led.wait(Waiter::Transfer(delay));
-        self.handed_over.insert(number, (led.epoch, Instant::now() + TRANSFER_PAUSE));
+        self.succession.note_transfer(number, led.epoch, Instant::now() + TRANSFER_PAUSE);
         self.await_transfer(number);
     }
 
@@ -220,10 +217,8 @@ impl QueueTask {
     pub(super) fn give_up(&mut self, number: PartitionId) {
         self.send_notices(number);
         let Some(led) = self.led.remove(&number) else { return };
-        self.last_locks.insert(number, led.dispatcher.last_lock());
-        let mut lost = led.dispatcher.lost_time();
-        lost.note(true, Instant::now());
-        self.lost.insert(number, lost);
+
+        self.succession.note_stop(number, led.dispatcher.last_lock(), led.dispatcher.lost_time(), Instant::now());
         led.waiters.by_ticket.into_iter().for_each(|(_, waiter)| self.abandon(number, waiter));
         self.members.announce_leadership();
     }
