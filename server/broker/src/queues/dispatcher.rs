@@ -77,7 +77,7 @@ use retention::Retention;
 use retries::{Backoff, FailedAttempt};
 pub(crate) use settlement::{Outcome, Settled};
 use status::Status;
-use transactions::{EndedTransaction, Transactions};
+use transactions::{EndedTransaction, TransactionalAccepts};
 
 /// Upper bounds on the state of one tracked record, one message ID and the size of one blocked record.
 const RECORD_ENCODED_BYTES: usize = 64;
@@ -113,7 +113,7 @@ pub(crate) struct Dispatcher {
     retention: Retention,
     backoff: Backoff,
     dead_letters: DeadLetters,
-    transactions: Transactions,
+    transactions: TransactionalAccepts,
 }
 
 impl Dispatcher {
@@ -133,7 +133,7 @@ impl Dispatcher {
             retention: Retention::default(),
             backoff: Backoff::new(takeover.jitter_seed),
             dead_letters: DeadLetters::new(summary),
-            transactions: Transactions::default(),
+            transactions: TransactionalAccepts::default(),
         };
 
         for (offset, record) in &state.unsettled {

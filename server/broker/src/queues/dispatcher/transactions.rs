@@ -8,9 +8,9 @@ use tidelog_raft::transactions::Outcome as TransactionOutcome;
 
 /// The records that wait for the outcome of each producer's transaction. Reflects uncommitted decisions.
 #[derive(Debug, Default)]
-pub(super) struct Transactions(BTreeMap<ProducerId, Vec<Offset>>);
+pub(super) struct TransactionalAccepts(BTreeMap<ProducerId, Vec<Offset>>);
 
-impl Transactions {
+impl TransactionalAccepts {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn only_transactions_with_an_outcome_are_taken() {
         let [ended, open] = [1, 2].map(ProducerId::new);
-        let mut transactions = Transactions::default();
+        let mut transactions = TransactionalAccepts::default();
         for (producer_id, offset) in [(ended, 3), (open, 2), (ended, 1)] {
             transactions.add(producer_id, at(offset));
         }
