@@ -497,8 +497,8 @@ impl Dispatcher {
         }
     }
 
-    /// Does the work that is due at `now`: commits the locks that members have held for a while, ends expired locks, and
-    /// makes waiting records available once they are due.
+    /// Does the work that is due at `now`: commits the locks that members have held for a while, ends expired locks,
+    /// and makes waiting records available once they are due.
     pub(crate) fn run_timers(&mut self, now: Now) {
         self.locks.resume_if_due(now.instant);
         self.commit_locks(|lock| lock.commit_due() <= now.instant);
@@ -1131,7 +1131,8 @@ impl Dispatcher {
         self.expiry.note_cluster_time(cluster, last_append_ms);
     }
 
-    /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before deliveries.
+    /// Frees large content while the queue has no members, and has it reloaded for the first. Call it before
+    /// deliveries.
     pub(crate) fn note_members(&mut self, has_members: bool) {
         self.expiry.note_members(has_members);
         self.records.cache_mut().note_members(has_members);

@@ -1,5 +1,5 @@
-//! Batches the dispatcher's uncommitted updates into changes to the replicated state. One change is in flight at a time,
-//! and updates commit in the order in which they were made.
+//! Batches the dispatcher's uncommitted updates into changes to the replicated state. One change is in flight at a
+//! time, and updates commit in the order in which they were made.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -191,8 +191,8 @@ impl PendingChanges {
         self.discarded.insert(offset);
     }
 
-    /// Lets the next change remove the outcomes below `endings_below` and the results stored before `results_before`, if
-    /// there are any. Returns whether that change removes anything.
+    /// Lets the next change remove the outcomes below `endings_below` and the results stored before `results_before`,
+    /// if there are any. Returns whether that change removes anything.
     pub(super) fn forget_history(
         &mut self,
         committed: &QueueSummary,

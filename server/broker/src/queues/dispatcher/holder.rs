@@ -20,7 +20,8 @@ pub(crate) struct Holder {
 
 impl Holder {
     pub(crate) fn new(member_id: &str, client_id: &str, reports_starts: bool, is_detached: bool) -> Arc<Self> {
-        let (member_id, client_id) = (member_id.into(), client_id.to_owned());
+        let member_id = member_id.into();
+        let client_id = client_id.to_owned();
         Arc::new(Self { member_id, client_id, reports_starts, is_detached, bytes: AtomicUsize::new(0) })
     }
 

@@ -82,8 +82,8 @@ pub(super) struct Tracked {
     value_bytes: Option<u32>,
     /// Whether that size counts towards `length_bytes_max`.
     counts_bytes: bool,
-    /// The order within the priority. It is not replicated, and is 0 until the record is read. So an unread record comes
-    /// first, is read, and then moves to its place.
+    /// The order within the priority. It is not replicated, and is 0 until the record is read. So an unread record
+    /// comes first, is read, and then moves to its place.
     priority_step: u8,
     /// The sort key for delivery, lowest first. For a delayed record it is the due time. All other records have the
     /// maximum value, so a delayed record goes first once it is due.

@@ -38,8 +38,9 @@ impl Backoff {
         Self { jitter: fastrand::Rng::with_seed(jitter_seed) }
     }
 
-    /// Returns the delay of a record that has just failed, after `earlier_attempts` other failures. It doubles with each
-    /// failure. Up to half of it is taken off at random, so that records that fail together do not return together.
+    /// Returns the delay of a record that has just failed, after `earlier_attempts` other failures. It doubles with
+    /// each failure. Up to half of it is taken off at random, so that records that fail together do not return
+    /// together.
     pub(super) fn delay(&mut self, earlier_attempts: u32, policy: &QueuePolicy) -> Duration {
         let backoff = policy.backoff.saturating_mul(1 << earlier_attempts.min(30)).min(policy.backoff_max);
         backoff.mul_f64(0.5 + self.jitter.f64() / 2.0)

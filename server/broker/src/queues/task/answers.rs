@@ -94,7 +94,8 @@ impl Unanswered {
         self.result.refused.push(v1::RefusedSettlement { partition, offset, error: Some(error) });
     }
 
-    /// Calls `reserve` with the number of refusals, if there are any, and keeps its permit until the answer is complete.
+    /// Calls `reserve` with the number of refusals, if there are any, and keeps its permit until the answer is
+    /// complete.
     pub(super) fn reserve_refusals(&mut self, reserve: impl FnOnce(usize) -> Option<OwnedSemaphorePermit>) {
         if !self.result.refused.is_empty() {
             self.reserved = reserve(self.result.refused.len());

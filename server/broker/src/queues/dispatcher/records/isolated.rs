@@ -22,7 +22,7 @@ pub(super) struct IsolatedRecords {
 }
 
 impl IsolatedRecords {
-    /// Adds an available isolated record. Returns `false` if it must wait for another one.
+    /// Adds an isolated record that has become available. Returns `false` if it must wait for another one.
     pub(super) fn admit(&mut self, offset: Offset) -> bool {
         let is_current = *self.current.get_or_insert(offset) == offset;
         self.waiting.extend((!is_current).then_some(offset));
