@@ -43,6 +43,9 @@ impl Candidate<'_> {
         }
 
         // `attempts_max` may have been lowered since the record last failed, so check it again.
-        retries::is_exhausted(self.state.attempts, policy).then(|| Obstacle::Dead(FailureCause::Retry, None))
+        if retries::is_exhausted(self.state.attempts, policy) {
+            return Some(Obstacle::Dead(FailureCause::Retry, None));
+        }
+        None
     }
 }
