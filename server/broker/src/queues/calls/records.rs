@@ -164,8 +164,7 @@ pub async fn change(
             };
             let outcomes: Vec<_> = left.into_iter().map(apply_one).collect();
             let later = outcomes.iter().find(|(changed, ..)| *changed == Changed::Later);
-            let later =
-                later.map(|(_, offset, ..)| (led.watch(*offset), led.dispatcher.records().is_in_transaction(*offset)));
+            let later = later.map(|&(_, at, ..)| (led.watch(at), led.dispatcher.records().is_in_transaction(at)));
             (outcomes, led.commit(), later)
         };
         let (outcomes, committed, later) = queue.visit(apply).await?;
