@@ -10,6 +10,7 @@
 //! | `clients` | one client for the token of each visitor |
 //! | `view` | the context of a page, and the reasons why it cannot be shown |
 //! | `request` | decoding of addresses and forms, and allowed host names |
+//! | `place` | offsets and times in forms, and their time zone |
 //! | `overview`, `topics`, `amqp`, `mirrors`, `transactions`, `connections`, `brokers`, `alerts`, `users` | the pages |
 //! | `groups`, `queues` | their pages, and those of routes and schedules |
 //! | `content` | decoding, matching and displaying keys, values and headers |
@@ -18,7 +19,7 @@
 //! | `records` | searching, downloading and writing the records of a topic |
 //! | `history` | the samples of the last hour that charts show |
 //! | `local_cluster` | fault injection in a cluster of `tidelog dev` |
-//! | `assets` | style; refreshing, local times, sorting and following |
+//! | `assets` | style; refreshing, local times, pickers, sorting and following |
 
 mod alerts;
 mod amqp;
@@ -35,6 +36,7 @@ mod mirrors;
 mod names;
 mod notice;
 mod overview;
+mod place;
 mod queues;
 mod records;
 mod request;
@@ -68,6 +70,7 @@ use self::local_cluster::Faults;
 pub(crate) use self::local_cluster::{Fault, LocalBroker, LocalCluster, ProcessState};
 use self::names::{NameCache, Names};
 use self::request::{FieldError, Parameters, is_allowed_host, parameters, path_parts};
+use self::topics::Tab;
 use self::view::{Failure, Shown, View, page};
 
 /// Maximum number of pages rendered at once. Each page uses memory, and the same port must still serve metrics and
@@ -184,7 +187,8 @@ impl Shared {
             let text = "the console is busy; try again in some seconds\n";
             return page(StatusCode::SERVICE_UNAVAILABLE, "text/plain", text);
         };
-        let (mut path, parameters) = (path_parts(&request.path), parameters(&request.query));
+        let path = path_parts(&request.path);
+        let parameters = parameters(&request.query);
         let is_long = records::is_long(&path, &parameters) || queues::is_long(&path, &parameters);
         let is_long_page = LONG_PAGES.iter().any(|page| path == [*page]);
         let wait = if is_long_page { LONG_PAGE_WAIT } else { Duration::ZERO };
@@ -215,11 +219,7 @@ impl Shared {
         match changed.await.unwrap_or_else(|_| Err(Failure::Refused("the broker aborted the request".to_owned()))) {
             Ok(location) => Page { location: Some(location), ..page(StatusCode::SEE_OTHER, "text/plain", "") },
             Err(Failure::Form(refusal)) => {
-                // Show the page that contains the rejected form again. To get its path, drop the last segment of the
-                // form's path.
-                if path.len() > 1 {
-                    path.pop();
-                }
+                let path = page_of_form(path);
                 let show = self.show(&client, &visitor, &path, &parameters, Some(&refusal));
                 let (shown, alert_count) = tokio::join!(show, alert_count(&client, &visitor));
                 let page =
@@ -258,7 +258,10 @@ impl Shared {
             }
             [] => overview::show(view).await,
             ["topics"] => topics::list(view).await,
-            ["topics", topic] => topics::show(view, topic).await,
+            // Released consoles link to a copy of a record at the topic's own address.
+            ["topics", topic] if parameters.contains_key("again") => topics::show(view, topic, Tab::Write).await,
+            ["topics", topic] => topics::show(view, topic, Tab::Records).await,
+            ["topics", topic, tab] if let Some(tab) = Tab::named(tab) => topics::show(view, topic, tab).await,
             ["groups"] => groups::list(view).await,
             ["groups", group] => groups::show(view, group).await,
             ["queues", rest @ ..] => queues::show(view, rest).await,
@@ -312,6 +315,7 @@ impl Shared {
                 ["topics", topic, "start"] => ("start", topics::delete_records(client, topic, &fields).await),
                 ["topics", topic, "deletion"] => ("deletion", topics::delete(client, topic, &fields).await),
                 ["groups", group, "offsets"] => ("seek", groups::seek::set(client, group, &fields).await),
+                ["groups", group, "deletion"] => ("deletion", groups::deletion::delete(client, group, &fields).await),
                 ["queues", rest @ ..] => queues::change(client, &self.schemas, rest, &fields).await?,
                 ["brokers", verb] => match self.local_cluster(may_inject).await {
                     Some(cluster) => ("faults", cluster.change(verb, &fields).await),
@@ -344,6 +348,18 @@ async fn sample(console: Weak<Shared>, metrics: impl Fn() -> String + Send + Syn
         drop(console);
         sleep(interval).await;
     }
+}
+
+/// Returns the path of the page that has the form which posts to `path`.
+fn page_of_form(mut path: Vec<String>) -> Vec<String> {
+    match &mut path[..] {
+        [list, _, form] if list == "topics" => {
+            Tab::of_form(form).unwrap_or(Tab::Records).segment().clone_into(form);
+        }
+        [_, _, ..] => drop(path.pop()),
+        _ => {}
+    }
+    path
 }
 
 async fn alert_count(client: &Client, visitor: &Visitor) -> usize {

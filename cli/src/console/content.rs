@@ -9,7 +9,7 @@ mod schemas;
 mod text_search;
 
 pub(super) use self::codec::Codec;
-pub(super) use self::markup::{Shape, facts, key_line, unfolding, whole};
+pub(super) use self::markup::{Shape, facts, key_line, unfolded, unfolding, whole};
 pub(super) use self::query::{Query, Sieve, Skipped};
 pub(super) use self::readable::{Part, Readable};
 pub(crate) use self::schemas::Schemas;

@@ -1,17 +1,19 @@
 //! The pages of consumer groups: members, committed offsets and lag.
 
+pub(super) mod deletion;
 pub(super) mod routes;
 pub(super) mod seek;
 
 use maud::{Markup, html};
-use tidelog_client::{GroupDescription, GroupListing, GroupMember, GroupPartition};
+use tidelog_client::{GroupDescription, GroupListing, GroupMember, GroupPartition, Operation};
 
-use super::components::number::{count, known};
+use super::components::number::{count, known, offset_link};
 use super::components::table::{Column, numbers, table, text};
 use super::components::time::span;
 use super::request::encoded;
 use super::view::{Failure, Shown, View};
 use crate::views::groups::{Behind, look_up_all};
+use crate::views::text::listed;
 
 pub(super) const COLUMNS: [Column; 5] =
     [text("Group"), numbers("Lag in records"), numbers("Oldest waits"), numbers("Members"), numbers("Partitions")];
@@ -50,7 +52,12 @@ pub(super) async fn show(view: View<'_>, group_id: &str) -> Shown {
         look_up_all(&admin, &group).await.into_iter().map(|behind| behind.ok().flatten()).collect();
     Ok(html! {
         section data-live id="group" {
-            h1 { (group_id) }
+            div.title {
+                h1 { (group_id) }
+                @if view.may_change_group(Operation::Delete, group_id) {
+                    a.button.second-choice href="#delete-group" { "Delete…" }
+                }
+            }
             (routes::summary(view, group_id, &group).await?)
             (numbers_of(&group, &lags))
             @if let Some(chart) = view.history.group_chart(group_id) { (chart) }
@@ -63,7 +70,10 @@ pub(super) async fn show(view: View<'_>, group_id: &str) -> Shown {
             h2 { "Members" }
             (members(&group))
         }
-        @if !view.is_refresh { (seek::section(view, group_id, &group.members).await) }
+        @if !view.is_refresh {
+            (seek::section(view, group_id, &group.members).await)
+            (deletion::section(view, group_id, &group.members))
+        }
     })
 }
 
@@ -92,7 +102,10 @@ fn partitions(view: View<'_>, group: &GroupDescription, lags: &[Option<Behind>])
             known(lag.and_then(|lag| lag.records())),
             html! { @if let Some(age_ms) = lag.and_then(|lag| lag.behind_ms) { (span(age_ms)) } },
             html! { @if let Some(trend) = lag.and_then(|lag| lag.trend()) { (trend) } },
-            known(partition.committed.as_ref().map(|committed| committed.offset.get())),
+            match (&partition.topic, partition.committed.as_ref().map(|committed| committed.offset.get())) {
+                (Some(topic), Some(offset)) => offset_link(topic.as_str(), partition.partition.get(), offset),
+                (_, offset) => known(offset),
+            },
             known(lag.map(|lag| lag.end())),
             html! { @match &partition.member_id { Some(member) => (member), None => span.hint { "none" } } },
             html! { @if let Some(topic) = &partition.topic {
@@ -112,6 +125,11 @@ fn partitions(view: View<'_>, group: &GroupDescription, lags: &[Option<Behind>])
         text("Offset"),
     ];
     table("Partitions", &columns, group.partitions.iter().zip(lags).map(row), "The group has no partitions.")
+}
+
+/// Lists the names by which users can find and stop members.
+fn member_names(members: &[GroupMember]) -> String {
+    listed(members.iter().map(|member| member.instance_id.as_ref().unwrap_or(&member.member_id)))
 }
 
 fn members(group: &GroupDescription) -> Markup {

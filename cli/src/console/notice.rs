@@ -25,6 +25,7 @@ pub(super) fn notice(path: &[String], parameters: &Parameters) -> Option<Markup>
             let (partition, start) = (numeric("partition")?, number(numeric("start")?));
             html! { "The records are deleted: partition " (partition) " starts at offset " (start) "." }
         }
+        ("deleted", "groups") => html! { "The group is deleted." },
         ("moved", "groups") => html! { "The offsets are reset." },
         ("created", "queues") => html! {
             "The queue is created."

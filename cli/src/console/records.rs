@@ -24,9 +24,11 @@ pub(super) use self::write::{WRITE_TIMEOUT, form as write_form, write};
 use super::components::form::{Field, Form, Refusal};
 use super::components::number::number;
 use super::components::table::stacked;
-use super::content::Shape;
-use super::request::Parameters;
+use super::components::time::{moment_seconds, zone};
+use super::content::{Readable, Shape};
+use super::request::{FieldError, Parameters};
 use super::view::View;
+use crate::views::offsets::{OffsetRange, Place};
 
 /// Maximum number of records on a page.
 const RECORDS_MAX: usize = 100;
@@ -44,66 +46,102 @@ const SHAPES: [(&str, &str); 3] = [("", "automatic"), ("text", "text"), ("hex", 
 /// Returns whether a request may take long.
 pub(super) fn is_long(path: &[String], parameters: &Parameters) -> bool {
     let is_download = path.len() == 3 && path[2].starts_with("records.");
-    path.first().is_some_and(|tab| tab == "topics") && (is_download || Search::new(parameters).is_long)
+    path.first().is_some_and(|tab| tab == "topics") && (is_download || Search::is_long(parameters))
 }
 
 pub(super) async fn section(view: View<'_>, topic: &TopicDescription) -> Markup {
-    let search = Search::new(view.parameters);
-    let time = if search.is_long { LONG_SEARCH_TIME } else { SEARCH_TIME };
-    let limits = Limits { records: RECORDS_MAX, bytes: PAGE_BYTES, time };
-    let reader = Reader::new(view.client, topic, view.schemas);
-    let render = |record: &_| {
-        let row = row::row(record, Shape::named(search.shape), view.may_change && !topic.internal);
-        let bytes = row.iter().map(|cell| cell.0.len()).sum();
-        (row, bytes)
-    };
-    let found = search.run(&reader, limits, render).await;
-    let refusal = Refusal::of("search", view.parameters, found.as_ref().err());
+    let results = results(view, topic).await;
+    let refusal = Refusal::of("search", view.parameters, results.as_ref().err());
     html! {
         section id="records" {
-            h2 { "Records" }
-            (form(topic, search, refusal.as_ref()))
-            @if let Ok(found) = found { (records(topic, found, search, time)) }
+            (form(view, topic, refusal.as_ref()))
+            @if let Ok(results) = results { (results) }
         }
     }
 }
 
-fn form(topic: &TopicDescription, search: Search<'_>, refusal: Option<&Refusal>) -> Markup {
+async fn results(view: View<'_>, topic: &TopicDescription) -> Result<Markup, FieldError> {
+    let search = Search::new(view.parameters)?;
+    let time = if search.is_long { LONG_SEARCH_TIME } else { SEARCH_TIME };
+    let limits = Limits { records: RECORDS_MAX, bytes: PAGE_BYTES, time };
+    let reader = Reader::new(view.client, topic, view.schemas);
+    let may_write = view.may_change && !topic.internal;
+    let linked = search.linked_record();
+
+    let render = |readable: &Readable| {
+        let is_linked = linked == Some((readable.record.partition.get(), readable.record.offset.get()));
+        let row = row::row(readable, Shape::named(search.shape), may_write, is_linked);
+        let bytes = row.iter().map(|cell| cell.0.len()).sum();
+        (row, bytes)
+    };
+    let found = search.run(&reader, limits, render).await?;
+    Ok(records(topic, found, &search, time))
+}
+
+fn form(view: View<'_>, topic: &TopicDescription, refusal: Option<&Refusal>) -> Markup {
     let form = Form::new("search", refusal);
-    let from = Field {
-        label: "From",
-        name: "from",
-        value: search.from,
-        placeholder: "newest first",
-        hint: "empty: newest first; or start, -20 (before the end of each partition), an offset, @-1h, \
-            @2026-12-18T10:00:00Z",
-        ..Field::default()
-    };
-    let only = Field {
-        label: "Filter",
-        name: "filter",
-        value: search.text,
-        placeholder: "a text, or value ~ \"error\" || value.total > 290 && header.region == \"eu\"",
-        is_wide: true,
-        ..Field::default()
-    };
-    let shape = Field { label: "Format", name: "as", value: search.shape, ..Field::default() };
+    let field =
+        |label, name, placeholder| Field { label, name, placeholder, value: view.parameter(name), ..Field::default() };
+    let example = "a text, or value.total > 290 && header.region == \"eu\"";
     html! {
-        form method="get" action="#records" role="search" {
-            (form.input(only))
-            (form.input(from))
-            (form.partition(topic, search.partition, Some("all")))
-            (form.select(shape, &SHAPES))
-            button { "Show" }
-            button.second-choice type="button" id="follow" aria-pressed="false" hidden { "Follow" }
+        form method="get" role="search" {
+            (form.input(Field { is_wide: true, ..field("Filter", "filter", example) }))
+            (form.partition(topic, view.parameter("partition"), Some("all")))
+            (form.select(field("Format", "as", ""), &SHAPES))
+            div.range.whole {
+                (form.place(field("From (included)", "from", "offset or time")))
+                (form.place(field("To (excluded)", "to", "offset or time")))
+                (form.zone(view.parameters))
+                button { "Show" }
+                // New records come after the end of a range.
+                @if view.parameter("to").is_empty() {
+                    button.second-choice type="button" id="follow" aria-pressed="false" hidden { "Follow" }
+                }
+                p.hint.examples {
+                    "Times: " code { "13:30" } ", " code { "-1h" } ", " code { "2026-03-01 13:30" } br;
+                    "Offsets: " code { "120" } ", " code { "start" } ", " code { "-20" } " (before the end)"
+                }
+            }
             (form.problem())
         }
     }
 }
 
+/// Says what the times of a range were understood as.
+fn times(range: OffsetRange) -> Markup {
+    html! { @match (range.from, range.to) {
+        (Place::Time(from), Some(Place::Time(to))) => {
+            "From " (moment_seconds(from.ms)) " to before " (moment_seconds(to.ms)) " " (zone()) ". "
+        },
+        (Place::Time(from), _) => { "From " (moment_seconds(from.ms)) " " (zone()) ". " },
+        (_, Some(Place::Time(to))) => { "Before " (moment_seconds(to.ms)) " " (zone()) ". " },
+        _ => {},
+    } }
+}
+
+/// Explains why the record that a link leads to is not in the results.
+fn absence<R>(found: &Found<R>, (partition, offset): (u32, u64)) -> Option<Markup> {
+    let is_absent = !found.records.contains_key(&(partition, offset))
+        && found.ended != Ended::OutOfTime
+        && found.missing.is_empty();
+    is_absent.then(|| {
+        html! {
+            p.absent {
+                "Partition " (partition) " has no record at offset " (number(offset))
+                @if found.offsets == 0 {
+                    " yet."
+                } @else {
+                    ". It was deleted or aborted, or the offset marks the end of a transaction."
+                }
+            }
+        }
+    })
+}
+
 /// Shows the matching records, how much was searched, and links to further results.
-fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: Search<'_>, time: Duration) -> Markup {
-    let is_newest_first = search.is_newest_first();
+fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: &Search<'_>, time: Duration) -> Markup {
+    let is_newest_first = search.range.is_none();
+    let absence = search.linked_record().and_then(|linked| absence(&found, linked));
     let (looked_at, offsets, ended) = (found.looked_at, found.offsets, found.ended);
     let (rest, follow) = (places_text(&found.rest), places_text(&found.follow));
     let missing = std::mem::take(&mut found.missing);
@@ -120,6 +158,7 @@ fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: Sear
         div id="found" data-next=(follow) data-order=(if is_newest_first { "newest" } else { "oldest" })
             data-more[ended == Ended::Full] {
             p.hint.looked-at {
+                @if let Some(range) = search.range { (times(range)) }
                 "Searched " (number(looked_at)) " of " (number(offsets)) " offsets"
                 @if !is_newest_first { " from there" }
                 @if ended == Ended::OutOfTime { " in " (time.as_secs()) " s" }
@@ -127,14 +166,17 @@ fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: Sear
                 @if ended != Ended::Complete { a href=(more) { (if is_newest_first { "Older" } else { "Next" }) } " " }
                 @if !is_all && !search.is_long { a href=(search.everything()) { "Search everything" } " " }
                 @if !rows.is_empty() {
-                    "Download: "
-                    @for (extension, name) in download::FORMATS {
-                        a href={ "/topics/" (topic.name) "/records." (extension) (search.query()) }
-                            download={ (topic.name) "." (extension) } { (name) }
-                        " "
+                    span.downloads {
+                        "Download: "
+                        @for (extension, name) in download::FORMATS {
+                            a href={ "/topics/" (topic.name) "/records." (extension) (search.download()) }
+                                download={ (topic.name) "." (extension) } { (name) }
+                            " "
+                        }
                     }
                 }
             }
+            @if let Some(absence) = absence { (absence) }
             (skipped)
             (stacked("Records", &row::COLUMNS, &rows, when_empty))
             @for missing in &missing { p.problem { "Not shown: " (missing) } }

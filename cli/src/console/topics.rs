@@ -3,24 +3,27 @@
 mod changes;
 mod page;
 mod replicas;
+mod tab;
 mod throughput;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use maud::{Markup, html};
-use tidelog_client::{Admin, ConfigEntry, OffsetSpec, TopicDescription};
+use tidelog_client::{Admin, OffsetSpec, TopicDescription};
+use tidelog_proto::text::DurationText;
 use tokio::time::timeout;
 
 pub(super) use self::changes::{add_partitions, alter, create, delete, delete_records};
 pub(super) use self::page::show;
 use self::replicas::Replicas;
+pub(super) use self::tab::Tab;
 use super::components::form::name_search;
-use super::components::number::{count, known, known_rate, size};
+use super::components::number::{count, known, known_rate, known_size};
 use super::components::table::{Column, numbers, table, text};
-use super::components::time::span;
 use super::view::{Shown, View};
 use crate::records::clock::now_ms;
+use crate::topic_configs::config;
 
 /// Maximum number of topics that are listed.
 const TOPICS_MAX: usize = 500;
@@ -63,7 +66,10 @@ pub(super) async fn list(view: View<'_>) -> Shown {
     };
     Ok(html! {
         @if !view.is_refresh {
-            h1 { "Topics" }
+            div.title {
+                h1 { "Topics" }
+                @if view.may_change { a.button href="#create" { "Create a topic" } }
+            }
             (name_search(view.parameter("name")))
         }
         section data-live id="topics" {
@@ -80,33 +86,27 @@ pub(super) async fn list(view: View<'_>) -> Shown {
 
 fn row(view: View<'_>, topic: &TopicDescription, replicas: &Replicas, records_a_second: Option<f64>) -> Vec<Markup> {
     let unled = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
-    let sum = |value: fn(&tidelog_client::ReplicaDescription) -> u64| {
-        topic.partitions.iter().map(|partition| replicas.leaders(topic, partition).map(value)).sum::<Option<u64>>()
-    };
     vec![
         html! {
             (view.names.topic_link(topic.name.as_str()))
             @if unled > 0 { " " span.problem { (unled) " without a leader" } }
         },
         known_rate(records_a_second),
-        html! { @match sum(|replica| replica.log_bytes) { Some(bytes) => (size(bytes)), None => "–" } },
-        known(sum(replicas::records_in)),
+        known_size(replicas.sum(topic, |replica| replica.log_bytes)),
+        known(replicas.sum(topic, replicas::records_in)),
         count(topic.partitions.len()),
         html! { (topic.replication_factor) },
-        html! { (config(&topic.configs, "retention_ms")) },
-        html! { (config(&topic.configs, "cleanup_policy")) },
+        retention(topic),
+        html! { (config(topic, "cleanup_policy").unwrap_or("–")) },
     ]
 }
 
-/// Shows the value of a config. Durations get a unit.
-fn config(configs: &[ConfigEntry], key: &str) -> Markup {
-    let value = configs.iter().find(|config| config.key == key).and_then(|config| config.value.as_deref());
-    let ms = value.filter(|_| key.ends_with("_ms")).and_then(|value| value.parse::<i64>().ok());
-    html! { @match (ms, value) {
-        (Some(..0), _) => "forever",
-        (Some(ms), _) => (span(ms.unsigned_abs())),
-        (None, Some(value)) => (value),
-        (None, None) => "–",
+/// Shows the config `retention_ms`, or a dash if the visitor may not see it.
+fn retention(topic: &TopicDescription) -> Markup {
+    html! { @match config(topic, "retention_ms").map(str::parse::<u64>) {
+        Some(Ok(ms)) => { data value=(ms) { (DurationText(Duration::from_millis(ms))) } },
+        Some(Err(_)) => "forever",
+        None => "–",
     } }
 }
 

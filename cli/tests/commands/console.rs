@@ -1,7 +1,8 @@
-//! The console over HTTP. `tests/console/walk.mjs` tests it in a browser.
+//! The console over HTTP. `tests/console/run` tests it in a browser.
 
 mod decoding;
 mod features;
+mod ranges;
 mod schemas;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -63,7 +64,10 @@ fn pages_show_the_cluster_and_escape_the_content_of_records() {
         ("/topics/orders", "<title>orders · Topics · Tidelog</title>"),
         ("/topics/orders", "&lt;script&gt;alert(1)&lt;/script&gt;"),
         // The throughput chart must contain this coordinate, which stands for one record in 20 seconds.
-        ("/topics/orders", " 95.1"),
+        ("/topics/orders/partitions", " 95.1"),
+        ("/topics/orders/consumers", "<a href=\"/groups/billing\">"),
+        ("/topics/orders/write", "This console is read-only"),
+        ("/topics/orders/deletion", "This console is read-only"),
         ("/topics/orders?from=start&partition=&filter=header.region+%3D%3D+%22us%22", "There are none."),
         ("/topics/orders?from=start&filter=value+~+%22^.script%22&as=hex", "3c 73 63 72 69 70 74 3e"),
         ("/topics/orders?filter=key+%3D%3D", "id=\"search-filter-error\""),
@@ -79,7 +83,7 @@ fn pages_show_the_cluster_and_escape_the_content_of_records() {
     }
     let mistaken = page("/topics/orders?from=never&filter=key", "value=\"never\"");
     assert!(mistaken.contains("id=\"search-from-error\"") && mistaken.contains("value=\"key\""), "{mistaken}");
-    for missing in ["/topics/missing", "/topics/no%20name", "/nothing/at/all"] {
+    for missing in ["/topics/missing", "/topics/no%20name", "/topics/orders/nothing", "/nothing/at/all"] {
         assert_eq!(status(missing, "127.0.0.1"), 404, "{missing}");
     }
     assert_eq!(status("/topics/orders", "console.corp:7421"), 200);
@@ -169,8 +173,10 @@ fn the_console_writes_records_and_resets_offsets_if_changes_are_allowed() {
     silent.done("topic create orders");
     let (status, answer) = post(&silent.http_address, "/topics/orders/records", &silent.http_address, "value=a");
     assert!(status == 400 && answer.contains("console_changes"), "{answer}");
-    let read_only = get(&silent.http_address, "/topics/orders", "localhost").1;
-    assert!(!read_only.contains("method=\"post\""), "a read-only console has no forms");
+    for tab in ["", "partitions", "consumers", "configs", "write", "deletion"] {
+        let read_only = fetch(&silent, &format!("/topics/orders/{tab}"));
+        assert!(!read_only.contains("method=\"post\""), "a read-only console has no forms: {tab}");
+    }
 
     let broker = Broker::with("console_changes=true");
     let own = &broker.http_address;
@@ -182,7 +188,7 @@ fn the_console_writes_records_and_resets_offsets_if_changes_are_allowed() {
         assert!(status == 400 && answer.contains("from another origin"), "{origin}: {answer}");
     }
     let (status, answer) = write(fields);
-    let location = "location: /topics/orders?from=0&partition=1&done=written#records\r\n";
+    let location = "location: /topics/orders?from=0&partition=1&done=written\r\n";
     assert!(status == 303 && answer.contains(location), "{answer}");
     let page = |path: &str| get(own, path, own).1;
     let written = text(&page("/topics/orders?from=0&partition=1&done=written"));
@@ -201,7 +207,7 @@ fn the_console_writes_records_and_resets_offsets_if_changes_are_allowed() {
         // The form is prefilled with the record. If the record does not fit the form's fields, the form refers to it by
         // partition and offset instead.
         ("/topics/orders?again=1:0", "region: eu\n</textarea>"),
-        ("/topics/orders?again=1:3", "name=\"again\" value=\"1:3\""),
+        ("/topics/orders/write?again=1:3", "name=\"again\" value=\"1:3\""),
         // Each page reports the offsets that it has read up to. Passing them back shows only newer records.
         ("/topics/orders?next=0:0,1:0", "data-next=\"0:0,1:4\""),
         ("/topics/orders?next=0:0,1:4", "There are none."),
@@ -261,11 +267,13 @@ fn the_console_creates_changes_and_deletes_topics_if_changes_are_allowed() {
     refused("/topics", "name=orders&configs=retention_ms", "create-configs");
     let fields = "name=orders&partitions=2&configs=retention_ms%3D86400000";
     accepted("/topics", fields, "location: /topics/orders?done=created\r\n");
-    let page = || text(&get(own, "/topics/orders", "localhost").1);
-    assert!(page().contains("retention_ms86400000this topic"), "{}", page());
+    let page = || text(&get(own, "/topics/orders/configs", "localhost").1);
+    assert!(page().contains("retention_ms1 daythis topic"), "{}", page());
 
     accepted("/topics/orders/configs", "key=retention_ms&value=3600000", "");
-    assert!(page().contains("retention_ms3600000this topic"), "{}", page());
+    assert!(page().contains("retention_ms1 hourthis topic"), "{}", page());
+    accepted("/topics/orders/configs", "key=retention_ms&value=1h30m", "/topics/orders/configs?done=altered\r\n");
+    assert!(page().contains("retention_ms1 hour 30 minutesthis topic"), "{}", page());
     refused("/topics/orders/configs", "key=retention_ms&value=soon", "configs-value");
     accepted("/topics/orders/configs", "key=retention_ms&value=", "");
     assert!(!page().contains("this topic"), "{}", page());
@@ -275,7 +283,7 @@ fn the_console_creates_changes_and_deletes_topics_if_changes_are_allowed() {
     }
     refused("/topics/orders/start", "partition=1&before=2", "start-confirmation");
     refused("/topics/orders/start", "partition=1&before=soon&confirmation=orders", "start-before");
-    let location = "done=trimmed&partition=1&start=2#partitions\r\n";
+    let location = "/partitions?done=trimmed&partition=1&start=2\r\n";
     accepted("/topics/orders/start", "partition=1&before=2&confirmation=orders", location);
     assert_eq!(broker.done("consume orders -o start:end"), "c\n");
 
@@ -288,6 +296,60 @@ fn the_console_creates_changes_and_deletes_topics_if_changes_are_allowed() {
     let location = "location: /topics?done=deleted&topic=orders\r\n";
     accepted("/topics/orders/deletion", "confirmation=orders", location);
     assert!(!broker.done("topic list").contains("orders"));
+}
+
+#[test]
+fn a_duration_or_size_of_a_config_is_accepted_as_it_is_shown() {
+    let broker = Broker::with("console_changes=true");
+    let own = &broker.http_address;
+    broker.done("topic create orders -c retention_bytes=1.5GiB -c batch_bytes_max=1234567");
+    broker.done("queue create emails --topic orders -c lock_ms=90s");
+    for (page, key, shown) in [
+        ("/topics/orders/configs", "retention_ms", "7 days"),
+        ("/topics/orders/configs", "retention_bytes", "1.5 GiB"),
+        ("/topics/orders/configs", "batch_bytes_max", "1234567 bytes"),
+        ("/queues/emails", "lock_ms", "1 minute 30 seconds"),
+    ] {
+        let has_value = || fetch(&broker, &format!("{page}?key={key}")).contains(&format!("value=\"{shown}\""));
+        assert!(has_value(), "{key}");
+        let action = format!("{}/configs", page.trim_end_matches("/configs"));
+        let (status, answer) = post(own, &action, own, &format!("key={key}&value={}", encoded(shown)));
+        assert!(status == 303 && has_value(), "{key}: {}", text(&answer));
+    }
+}
+
+#[test]
+fn the_console_deletes_a_group_without_members_if_changes_are_allowed() {
+    let [silent, broker] = [Broker::start(), Broker::with("console_changes=true")];
+    let page = format!("/groups/{}", encoded("<img>/eu"));
+    let confirmation = format!("confirmation={}", encoded("<img>/eu"));
+    let delete = |broker: &Broker, origin: &str, fields: &str| {
+        post(&broker.http_address, &format!("{page}/deletion"), origin, fields)
+    };
+    let refused = |broker: &Broker, origin: &str, fields: &str, expected: &str| {
+        let (status, answer) = delete(broker, origin, fields);
+        assert!(status == 400 && answer.contains(expected) && !answer.contains("<img"), "{expected}: {answer}");
+        fetch(broker, &page)
+    };
+    for broker in [&silent, &broker] {
+        broker.done("topic create orders");
+        broker.done("produce orders -v one");
+        broker.done("consume orders -g <img>/eu -o start -n 1");
+    }
+    let read_only = refused(&silent, &silent.http_address, &confirmation, "console_changes");
+    assert!(read_only.contains("tidelog group delete") && !read_only.contains("method=\"post\""), "{read_only}");
+
+    let own = &broker.http_address;
+    refused(&broker, "other.example", &confirmation, "from another origin");
+    refused(&broker, own, "confirmation=eu", "id=\"deletion-confirmation-error\"");
+    let (status, answer) = delete(&broker, own, &confirmation);
+    assert!(status == 303 && answer.contains("location: /groups?done=deleted\r\n"), "{answer}");
+    assert!(fetch(&broker, "/groups?done=deleted").contains("The group is deleted."));
+    assert_eq!(get(own, &page, own).0, 404);
+
+    let _member = broker.spawn("consume orders -g <img>/eu");
+    poll("the page names the member", || get(own, &page, own).1.contains("cannot be deleted. Stop ").then_some(()));
+    refused(&broker, own, &confirmation, "Nothing was deleted: the group has members.");
 }
 
 #[test]

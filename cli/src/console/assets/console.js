@@ -1,5 +1,5 @@
-// Refreshes pages, converts times to local time, sorts tables, copies records and follows topics. The pages remain
-// readable without this script.
+// Refreshes pages, converts times to local time, picks times, sorts tables, copies records and follows topics. The
+// pages remain readable without this script.
 "use strict";
 
 const REFRESH_MS = 5000;
@@ -14,17 +14,42 @@ async function load(parameters) {
   return text ? new DOMParser().parseFromString(text, "text/html") : null;
 }
 
-// Converts times to the browser's time zone. An element may show only a part of a time, such as hours and minutes; the
+// Returns the browser's offset from UTC, such as "+01:00".
+function browserZone() {
+  const minutes = -new Date().getTimezoneOffset();
+  return (minutes < 0 ? "-" : "+") + new Date(Math.abs(minutes) * 60000).toISOString().slice(11, 16);
+}
+
+function zoneName(offset) {
+  return offset === "+00:00" ? "UTC" : `UTC${offset.replace("-", "−")}`;
+}
+
+// Formats milliseconds since 1970 as "2026-03-01 13:30:00.000" in a zone.
+function localTime(ms, offset) {
+  return new Date(ms - Date.parse(`1970-01-01T00:00${offset}`)).toISOString().replace("T", " ").replace("Z", "");
+}
+
+// Offers the browser's time zone in a form, and returns the zone of the page. A zone in the URL wins, so that a shared
+// link shows the same range to everybody.
+function chooseZone() {
+  const select = document.querySelector("select[name=zone]");
+  const own = browserZone();
+  if (!select) return own;
+  const chosen = new URLSearchParams(location.search).get("zone") ? select.options[0].value : own;
+  if (![...select.options].some(({ value }) => value === own)) select.add(new Option(zoneName(own), own));
+  select.value = chosen;
+  return chosen;
+}
+
+const pageZone = chooseZone();
+
+// Converts times to the zone of the page. An element may show only a part of a time, such as hours and minutes; the
 // length of its text identifies that part.
 function localize(root) {
-  const minutes = -new Date().getTimezoneOffset();
-  const two = (number) => String(number).padStart(2, "0");
-  const [hours, rest] = [Math.floor(Math.abs(minutes) / 60), Math.abs(minutes) % 60];
-  const zone = minutes === 0 ? "UTC" : `UTC${minutes < 0 ? "−" : "+"}${two(hours)}:${two(rest)}`;
+  const zone = zoneName(pageZone);
   for (const name of root.querySelectorAll("[data-zone]")) name.textContent = zone;
   for (const time of root.querySelectorAll("time[datetime]")) {
-    const utc = new Date(time.dateTime);
-    const local = new Date(utc.getTime() + minutes * 60000).toISOString().replace("T", " ").replace("Z", "");
+    const local = localTime(Date.parse(time.dateTime), pageZone);
     const { length } = time.textContent;
     if (time.classList.contains("since")) time.title = `${local} ${zone}`;
     else time.textContent = length === 5 ? local.slice(11, 16) : local.slice(0, length);
@@ -114,11 +139,77 @@ const address = new URL(location);
 address.searchParams.delete("done");
 if (answered || address.search !== location.search) history.replaceState(null, "", answered ?? address);
 
+// Released consoles had one page for a topic, so bookmarks name its tabs by these fragments.
+const TOPIC_TABS = {
+  partitions: "partitions", throughput: "partitions", "add-partitions": "partitions", "delete-records": "partitions",
+  groups: "consumers", queues: "consumers", configs: "configs", "change-configs": "configs", write: "write",
+  "delete-topic": "deletion",
+};
+
+// Shows the section that the fragment of the URL names, and unfolds its form.
+function reveal() {
+  const id = location.hash.slice(1);
+  const section = document.getElementById(id);
+  const topic = location.pathname.match(/^\/topics\/[^/]+(?=\/?$)/)?.[0];
+  if (!section && topic && Object.hasOwn(TOPIC_TABS, id)) location.replace(`${topic}/${TOPIC_TABS[id]}#${id}`);
+  const folded = section?.querySelector(":scope > details");
+  if (!folded) return;
+  folded.open = true;
+  folded.querySelector("input:not([type=hidden])")?.focus();
+}
+
 prepare(document);
+// The browser moves the focus when it scrolls to the fragment, which it has done by the next frame.
+addEventListener("load", () => requestAnimationFrame(reveal));
+addEventListener("hashchange", reveal);
+// A second click on the same link changes no fragment.
+document.addEventListener("click", ({ target }) => { if (target.href === location.href) requestAnimationFrame(reveal); });
 // Focuses the invalid field of a rejected form.
 document.querySelector("[aria-invalid]")?.focus();
 document.querySelector("[role=alert]")?.scrollIntoView({ block: "center" });
 if (document.querySelector("[data-live]")) setTimeout(refresh, REFRESH_MS);
+
+// A picker writes its time into the text field beside it, which is all that the form sends.
+for (const picker of document.querySelectorAll(".picker")) {
+  const field = picker.parentElement.querySelector("input[name]");
+  const calendar = picker.querySelector("input");
+  const take = (text) => {
+    field.value = text;
+    picker.open = false;
+    field.focus();
+  };
+  const picked = () => calendar.value.replace("T", " ") || field.value;
+  picker.hidden = false;
+  picker.querySelector("summary").addEventListener("click", () => {
+    const now = localTime(Date.now(), field.form.elements.zone.value);
+    const date = field.value.match(/\d{4}-\d\d-\d\d/)?.[0] ?? now.slice(0, 10);
+    const time = field.value.match(/\d\d:\d\d(:\d\d)?/)?.[0] ?? now.slice(11, 16);
+    calendar.value = `${date}T${time}`;
+  });
+  calendar.addEventListener("input", () => { field.value = picked(); });
+  calendar.addEventListener("keydown", (event) => {
+    if (event.key !== "Enter") return;
+    // Otherwise the key would reach the text field, and submit the form.
+    event.preventDefault();
+    take(picked());
+  });
+  for (const button of picker.querySelectorAll("button")) {
+    button.addEventListener("click", () => take(button.value || picked()));
+  }
+}
+
+// A menu or a picker closes with Escape, and when a click or the focus goes elsewhere.
+for (const popup of document.querySelectorAll(".popup")) {
+  const details = popup.parentElement;
+  const leave = ({ target }) => { if (!details.contains(target)) details.open = false; };
+  document.addEventListener("click", leave);
+  document.addEventListener("focusin", (event) => { if (event.target.id !== "main") leave(event); });
+  details.addEventListener("keydown", ({ key }) => {
+    if (key !== "Escape") return;
+    details.open = false;
+    details.querySelector("summary").focus();
+  });
+}
 
 // Copies a record as JSON. Browsers allow that only at localhost and with HTTPS; elsewhere the link opens the record.
 document.addEventListener("click", async (event) => {
@@ -161,7 +252,7 @@ if (follow) {
       else rows.append(...more.children);
       while (rows?.children.length > FOLLOWED_MAX) (isNewestFirst ? rows.lastChild : rows.firstChild).remove();
       // The hints about searched offsets and the next page are out of date now.
-      for (const hint of shown.querySelectorAll(":scope > .hint")) hint.remove();
+      for (const hint of shown.querySelectorAll(":scope > :is(.hint, .absent)")) hint.remove();
       if (!isNewestFirst) shown.querySelector(".scroll").scrollTo(0, 1e9);
     }
     const skipped = found?.querySelector(".skipped");

@@ -3,7 +3,12 @@
 use maud::{Markup, html};
 use tidelog_client::TopicDescription;
 
+use crate::console::place::Zone;
 use crate::console::request::{FieldError, Parameters, field};
+
+/// The times that a picker offers with one click, as pairs of input and label.
+const SHORTCUTS: [(&str, &str); 4] =
+    [("-15m", "15 min ago"), ("-1h", "1 hour ago"), ("today", "Today 00:00"), ("yesterday", "Yesterday 00:00")];
 
 /// A rejected form: its input and the error.
 #[derive(Debug)]
@@ -76,19 +81,7 @@ impl<'a> Form<'a> {
         }
     }
 
-    /// Renders a form in which the user picks one of the config `keys` and enters a new value.
-    pub(crate) fn config_section<'k>(&self, keys: impl Iterator<Item = &'k str>, action: &str) -> Markup {
-        let keys: Vec<(&str, &str)> = keys.map(|key| (key, key)).collect();
-        let value =
-            Field { label: "Value", name: "value", placeholder: "empty: reset to the default", ..Field::default() };
-        let fields = html! {
-            (self.select(Field { label: "Config", name: "key", ..Field::default() }, &keys))
-            (self.input(value))
-        };
-        self.section("change-configs", "Change a config", action, &fields, &html! { button { "Change" } })
-    }
-
-    /// Renders a field that confirms a permanent change: the user must type the name of the topic or queue.
+    /// Renders a field that confirms a permanent change: the user must type the name of the topic, group or queue.
     pub(crate) fn confirmation(&self, name: &str) -> Markup {
         let label = format!("Type {name} to confirm");
         self.input(Field { label: &label, name: "confirmation", is_required: true, ..Field::default() })
@@ -110,6 +103,39 @@ impl<'a> Form<'a> {
                     autocomplete="off" spellcheck="false";
             },
         )
+    }
+
+    /// Renders a field for an offset or a time, with a picker that `console.js` reveals. The form also needs a
+    /// [`Self::zone`].
+    pub(crate) fn place(&self, field: Field<'_>) -> Markup {
+        html! {
+            div.place {
+                (self.input(field))
+                details.picker hidden {
+                    summary aria-label={ (field.label) ": pick a date and time" } title="Pick a date and time" {
+                        svg viewBox="0 0 16 16" aria-hidden="true" {
+                            path d="M2 3.5h12v10.5H2zM2 7h12M5 1.5v3M11 1.5v3" {}
+                        }
+                    }
+                    div.popup {
+                        // It belongs to no form, because a half-entered date would block the submission.
+                        label { span { "Date and time" } input type="datetime-local" step="1" form="none"; }
+                        @for (input, label) in SHORTCUTS {
+                            button.second-choice type="button" value=(input) { (label) }
+                        }
+                        button type="button" { "Done" }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Renders the choice of the time zone for the fields of [`Self::place`]. `console.js` adds the browser's zone.
+    pub(crate) fn zone(&self, fields: &Parameters) -> Markup {
+        let chosen: Zone = field(fields, "zone").parse().unwrap_or_default();
+        let mut options = Vec::from([chosen, Zone::default()].map(|zone| (zone.to_string(), zone.name())));
+        options.dedup();
+        self.select(Field { label: "Time zone", name: "zone", ..Field::default() }, &options)
     }
 
     pub(crate) fn area(&self, field: Field<'_>, rows: u32) -> Markup {
@@ -167,10 +193,10 @@ impl<'a> Form<'a> {
     }
 }
 
-/// Checks that the user typed `name` into the field from [`Form::confirmation`]. `kind` is "topic" or "queue".
+/// Checks that the user typed `name` into the field from [`Form::confirmation`]. `kind` says what has that name.
 pub(crate) fn check_confirmation(kind: &str, name: &str, fields: &Parameters) -> Result<(), FieldError> {
     let message = || format!("type the name of the {kind}, {name}, to confirm");
-    if field(fields, "confirmation") == name { Ok(()) } else { Err(FieldError::new("confirmation", message())) }
+    if field(fields, "confirmation") == name.trim() { Ok(()) } else { Err(FieldError::new("confirmation", message())) }
 }
 
 /// Renders a search box that filters a list by name.

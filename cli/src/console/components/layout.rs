@@ -1,23 +1,28 @@
-//! The layout of all pages: title, tabs and messages.
+//! The layout of all pages: title, menu and messages.
 
 use maud::{DOCTYPE, Markup, html};
 
 use crate::console::request::encoded;
 
-const TABS: [(&str, &str); 13] = [
+/// The pages that people use daily, as pairs of path and title.
+const DAILY_PAGES: [(&str, &str); 6] = [
     ("", "Overview"),
     ("topics", "Topics"),
     ("groups", "Groups"),
     ("queues", "Queues"),
+    ("brokers", "Brokers"),
+    ("alerts", "Alerts"),
+];
+
+/// The pages behind "More".
+const OTHER_PAGES: [(&str, &str); 7] = [
     ("schedules", "Schedules"),
-    ("amqp", "Exchanges"),
     ("routes", "Routes"),
+    ("amqp", "Exchanges"),
     ("mirrors", "Mirrors"),
     ("transactions", "Transactions"),
     ("connections", "Connections"),
-    ("brokers", "Brokers"),
     ("users", "Users"),
-    ("alerts", "Alerts"),
 ];
 
 #[derive(Debug)]
@@ -37,13 +42,35 @@ pub(crate) struct Layout<'a> {
 impl Layout<'_> {
     /// Returns the page title, such as `orders · Topics · Tidelog`.
     fn title(&self) -> String {
-        let tab = TABS.iter().find(|(name, _)| self.path.first().map_or("", String::as_str) == *name);
-        let parts = [self.path.get(1).map(String::as_str), tab.map(|(_, title)| *title), Some("Tidelog")];
+        let page = DAILY_PAGES.iter().chain(&OTHER_PAGES).find(|(name, _)| self.is_below(name));
+        let parts = [self.path.get(1).map(String::as_str), page.map(|(_, title)| *title), Some("Tidelog")];
         parts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
     }
 
+    /// Checks whether the path starts with the segment `name`.
+    fn is_below(&self, name: &str) -> bool {
+        self.path.first().map_or("", String::as_str) == name
+    }
+
+    fn menu(&self) -> Markup {
+        let link = |(name, title): (&str, &str)| {
+            html! { a href={ "/" (name) } aria-current=[self.is_below(name).then_some("page")] { (title) } }
+        };
+        html! {
+            nav aria-label="Pages" {
+                @for page in DAILY_PAGES { (link(page)) }
+                a id="alert-count" href="/alerts" aria-label="Active alerts" {
+                    @if self.alert_count > 0 { (self.alert_count) }
+                }
+                details.more {
+                    summary { "More" }
+                    div.popup { @for page in OTHER_PAGES { (link(page)) } }
+                }
+            }
+        }
+    }
+
     pub(crate) fn page(&self) -> String {
-        let is_here = |name: &str| self.path.first().map_or("", String::as_str) == name;
         let page = html! {
             (DOCTYPE)
             html lang="en" {
@@ -60,14 +87,7 @@ impl Layout<'_> {
                     a.skip href="#main" { "Skip to the content" }
                     header {
                         a.name href="/" { "Tidelog" }
-                        nav aria-label="Pages" {
-                            @for (name, title) in TABS {
-                                a href={ "/" (name) } aria-current=[is_here(name).then_some("page")] { (title) }
-                            }
-                            a id="alert-count" href="/alerts" aria-label="Active alerts" {
-                                @if self.alert_count > 0 { (self.alert_count) }
-                            }
-                        }
+                        (self.menu())
                         @if let Some(user) = self.user {
                             form.session method="post" action="/logout" { span.hint { (user) } button { "Log out" } }
                         }

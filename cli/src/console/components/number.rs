@@ -22,6 +22,11 @@ pub(crate) fn known(value: Option<u64>) -> Markup {
     value.map_or_else(|| html! { "–" }, number)
 }
 
+/// Shows an offset as a link to its record.
+pub(crate) fn offset_link(topic: &str, partition: u32, offset: u64) -> Markup {
+    html! { a href={ "/topics/" (topic) "?partition=" (partition) "&from=" (offset) } { (number(offset)) } }
+}
+
 /// Shows a count.
 pub(crate) fn count(value: usize) -> Markup {
     number(value as u64)
@@ -44,6 +49,11 @@ pub(crate) fn known_rate(value: Option<f64>) -> Markup {
 /// Shows a number of bytes with a unit.
 pub(crate) fn size(bytes: u64) -> Markup {
     html! { data value=(bytes) { (ByteCount(bytes)) } }
+}
+
+/// Shows a number of bytes, or a dash if it is unknown.
+pub(crate) fn known_size(bytes: Option<u64>) -> Markup {
+    bytes.map_or_else(|| html! { "–" }, size)
 }
 
 #[cfg(test)]

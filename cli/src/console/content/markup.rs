@@ -58,20 +58,23 @@ pub(crate) fn key_line(readable: &Readable, shape: Shape) -> Markup {
 
 /// Renders the value of a record as one line, which opens to the whole record and to `more`.
 pub(crate) fn unfolding(readable: &Readable, shape: Shape, is_shown: fn(&str) -> bool, more: &Markup) -> Markup {
+    html! { details.record { (unfolded(readable, shape, is_shown, more)) } }
+}
+
+/// Renders the content of the `details` element of [`unfolding`].
+pub(crate) fn unfolded(readable: &Readable, shape: Shape, is_shown: fn(&str) -> bool, more: &Markup) -> Markup {
     let record = &readable.record;
     let value = Prepared::of(record.value.as_deref(), &readable.value, shape);
     html! {
-        details.record {
-            summary.line { (value.line()) }
-            (value.whole())
-            dl.facts {
-                @if let Some(key) = &record.key {
-                    dt { "Key" } dd { (Prepared::of(Some(key), &readable.key, shape).inline()) }
-                }
-                (headers(record, is_shown))
+        summary.line { (value.line()) }
+        (value.whole())
+        dl.facts {
+            @if let Some(key) = &record.key {
+                dt { "Key" } dd { (Prepared::of(Some(key), &readable.key, shape).inline()) }
             }
-            (more)
+            (headers(record, is_shown))
         }
+        (more)
     }
 }
 

@@ -4,14 +4,13 @@ use maud::{Markup, html};
 use tidelog_client::{Admin, Client, GroupMember, Offset};
 
 use crate::console::components::form::{Field, Form, Refusal, read_only};
-use crate::console::components::number::known;
+use crate::console::components::number::{known, offset_link};
 use crate::console::components::table::{Column, numbers, table, text};
+use crate::console::place::PlaceParser;
 use crate::console::request::{FieldError, Parameters, encoded, field, optional};
 use crate::console::view::View;
 use crate::views::error::RequestError;
 use crate::views::groups::{self, Offsets};
-use crate::views::offsets::OffsetsError;
-use crate::views::text::listed;
 
 const COLUMNS: [Column; 6] =
     [text("Topic"), numbers("Partition"), numbers("From"), numbers("To"), numbers("Skipped"), numbers("Read again")];
@@ -26,8 +25,8 @@ pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]
         label: "To",
         name: "to",
         value: to,
-        placeholder: "start",
-        hint: "start, end, an offset, -100 (before the committed offset), @-1h, @2026-12-18T10:00:00Z",
+        placeholder: "start, end or 13:30",
+        hint: "start, end, an offset, -100 (before the committed offset), 13:30, -1h, 2026-12-18 10:00",
         is_required: true,
         ..Field::default()
     };
@@ -46,7 +45,8 @@ pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]
         section id="seek" {
             h2 { "Reset offsets" }
             form method="get" action="#seek" {
-                (form.input(to_field))
+                (form.place(to_field))
+                (form.zone(view.parameters))
                 (form.input(topics_field))
                 (form.input(partition_field))
                 button { "Preview" }
@@ -60,7 +60,7 @@ pub(super) async fn section(view: View<'_>, group: &str, members: &[GroupMember]
 
 /// Returns the current committed offsets of a group, and the offsets that a reset would commit.
 async fn preview(admin: &Admin, group: &str, fields: &Parameters) -> Result<(Offsets, Offsets), FieldError> {
-    let place = field(fields, "to").parse().map_err(|error: OffsetsError| FieldError::new("to", error))?;
+    let place = PlaceParser::of(fields)?.parse(field(fields, "to")).map_err(|error| FieldError::new("to", error))?;
     let topics: Vec<String> = field(fields, "topics")
         .split(',')
         .map(|topic| topic.trim().to_owned())
@@ -83,13 +83,13 @@ fn shown(view: View<'_>, group: &str, members: &[GroupMember], before: &Offsets,
         vec![
             html! { (partition.0) },
             html! { (partition.1) },
-            known(from.map(|from| from.get())),
-            known(Some(to.get())),
+            from.map_or_else(|| known(None), |from| offset_link(&partition.0, partition.1, from.get())),
+            offset_link(&partition.0, partition.1, to.get()),
             known(from.map(|from| to.get().saturating_sub(from.get()))),
             known(from.map(|from| from.get().saturating_sub(to.get()))),
         ]
     };
-    let names = listed(members.iter().map(|member| member.instance_id.as_ref().unwrap_or(&member.member_id)));
+    let names = super::member_names(members);
     html! {
         (table("Offsets after the reset", &COLUMNS, targets.iter().map(row), "The group has no committed offsets there."))
         @if !view.may_change {

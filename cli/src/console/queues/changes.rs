@@ -1,7 +1,7 @@
 //! Forms that create, change, pause and delete queues.
 
 use maud::{Markup, html};
-use tidelog_client::{Client, Queue, QueueListing, QueueStart, TopicListing};
+use tidelog_client::{Client, Queue, QueueStart, TopicListing};
 
 use crate::console::components::form::{Field, Form, check_confirmation};
 use crate::console::request::{FieldError, Parameters, configs, field, optional};
@@ -62,11 +62,6 @@ pub(super) async fn create(client: &Client, fields: &Parameters) -> Result<Strin
     }
     let skipped = queue.put().await?.skipped;
     Ok(format!("/queues/{name}?done=created&count={skipped}"))
-}
-
-pub(super) fn alter_form(view: View<'_>, queue: &QueueListing) -> Markup {
-    let keys = queue.configs.keys().map(String::as_str);
-    Form::new("configs", view.refusal).config_section(keys, &format!("/queues/{}/configs", queue.name))
 }
 
 /// Changes a config and returns the URL of the queue's page.

@@ -5,12 +5,13 @@ use tidelog_client::{Operation, Queue, QueueListing, QueueMember, QueuePartition
 use tokio::time::Instant;
 
 use super::{changes, records, schedules, seek, task};
-use crate::console::components::number::{known, number, size};
+use crate::console::components::configs::{self, Config};
+use crate::console::components::number::{known, number, offset_link, size};
 use crate::console::components::table::{numbers, table, text, times};
 use crate::console::components::time::{moment_seconds, span};
 use crate::console::request::encoded;
 use crate::console::view::{ANSWER_TIMEOUT, View};
-use crate::views::queues::{Queues, Summary, config_text, filter_of, ready};
+use crate::views::queues::{Queues, Summary, filter_of, ready};
 
 const SECTIONS: [(&str, &str); 7] = [
     ("members", "Members"),
@@ -41,7 +42,10 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
             @if let Some(described) = &summary.described { h2 { "Members" } (members(name, &described.members)) }
         }
         section data-live id="partitions" {
-            @if let Some(described) = &summary.described { h2 { "Partitions" } (partitions(&described.partitions)) }
+            @if let Some(described) = &summary.described {
+                h2 { "Partitions" }
+                (partitions(queue.topic(), &described.partitions))
+            }
         }
         section data-live id="schedules" { h2 { "Schedules" } (schedules::section(view, queue, &codec).await) }
         // Skip these sections in an automatic refresh, because they read records, which is expensive.
@@ -49,8 +53,7 @@ pub(super) async fn show(view: View<'_>, queues: &Queues<'_>, queue: &Queue) -> 
             (records::sections(view, queue, &codec, &summary).await)
             (task::section(view, name, &codec))
             (seek::section(view, queue).await)
-            section id="configs" { h2 { "Configs" } (configs(listing)) }
-            @if view.may_change_group(Operation::Alter, name) { (changes::alter_form(view, listing)) }
+            (configs_section(view, listing))
             @if view.may_change_group(Operation::Delete, name) { (changes::delete_form(view, name)) }
         }
     }
@@ -106,7 +109,7 @@ fn members(queue: &str, members: &[QueueMember]) -> Markup {
     table("Members", &columns, members.iter().map(row), &when_empty)
 }
 
-fn partitions(partitions: &[QueuePartition]) -> Markup {
+fn partitions(topic: &str, partitions: &[QueuePartition]) -> Markup {
     let row = |partition: &QueuePartition| {
         vec![
             html! { @if partition.is_full { span.problem.word { "full" } " " } (partition.partition) },
@@ -118,7 +121,7 @@ fn partitions(partitions: &[QueuePartition]) -> Markup {
             number(partition.blocked),
             html! { @if let Some(age_ms) = partition.oldest_age_ms { (span(age_ms)) } },
             html! { @if let Some(due_ms) = partition.next_due_ms { (moment_seconds(due_ms)) } },
-            number(partition.first_unsettled_offset),
+            offset_link(topic, partition.partition, partition.first_unsettled_offset),
             number(partition.end_offset),
             size(partition.state_bytes),
         ]
@@ -140,13 +143,17 @@ fn partitions(partitions: &[QueuePartition]) -> Markup {
     table("Partitions", &columns, partitions.iter().map(row), "No partition has a leader.")
 }
 
-fn configs(queue: &QueueListing) -> Markup {
-    let rows = queue.configs.iter().map(|(key, (value, is_default))| {
-        vec![
-            html! { (key) },
-            html! { code { (config_text(key, value)) } },
-            html! { @if *is_default { span.hint { "default" } } @else { "queue" } },
-        ]
+fn configs_section(view: View<'_>, queue: &QueueListing) -> Markup {
+    let listed = queue.configs.iter().map(|(key, (value, is_default))| Config {
+        key,
+        value,
+        set_by: (!is_default).then_some("queue"),
+        is_read_only: false,
     });
-    table("Configs", &[text("Config"), text("Value"), text("Set by")], rows, "There are none.")
+    let listed: Vec<Config<'_>> = listed.collect();
+    let may_change = view.may_change_group(Operation::Alter, &queue.name);
+    html! {
+        section id="configs" { h2 { "Configs" } (configs::list(&listed, may_change)) }
+        @if may_change { (configs::form(view, &listed, &format!("/queues/{}/configs", queue.name))) }
+    }
 }

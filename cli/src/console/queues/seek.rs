@@ -6,6 +6,7 @@ use tidelog_client::Queue;
 use crate::console::components::form::{Field, Form, Refusal, read_only};
 use crate::console::components::number::number;
 use crate::console::components::table::{Column, numbers, table};
+use crate::console::place::PlaceParser;
 use crate::console::request::{FieldError, Parameters, optional};
 use crate::console::view::View;
 use crate::views::queues::{Move, plan};
@@ -21,8 +22,8 @@ pub(super) async fn section(view: View<'_>, queue: &Queue) -> Markup {
         label: "To",
         name: "to",
         value: view.parameter("to"),
-        placeholder: "start, end or @-1h",
-        hint: "start, end, an offset, -100 (before the first unsettled offset), @-1h, @2026-12-18T10:00:00Z",
+        placeholder: "start, end or 13:30",
+        hint: "start, end, an offset, -100 (before the first unsettled offset), 13:30, -1h, 2026-12-18 10:00",
         is_required: true,
         ..Field::default()
     };
@@ -34,7 +35,12 @@ pub(super) async fn section(view: View<'_>, queue: &Queue) -> Markup {
             p.hint {
                 "Settles all records before a position, and delivers all others as new ones. Members lose their locks."
             }
-            form method="get" action="#seek" { (form.input(to)) button { "Preview" } (form.problem()) }
+            form method="get" action="#seek" {
+                (form.place(to))
+                (form.zone(view.parameters))
+                button { "Preview" }
+                (form.problem())
+            }
             (Form::new("seek", view.refusal).problem())
             @if let Ok(Some(moves)) = &previewed {
                 (table("Offsets after the seek", &COLUMNS, moves.iter().map(row), "No partition has a leader."))
@@ -52,7 +58,8 @@ pub(super) async fn section(view: View<'_>, queue: &Queue) -> Markup {
 }
 
 async fn preview(view: View<'_>, queue: &Queue) -> Result<Option<Vec<Move>>, FieldError> {
-    let Some(to) = optional(view.parameters, "to", str::parse)? else { return Ok(None) };
+    let parser = PlaceParser::of(view.parameters)?;
+    let Some(to) = optional(view.parameters, "to", |text| parser.parse(text))? else { return Ok(None) };
     plan(&view.client.admin(), queue, to, |_| true).await.map(Some).map_err(FieldError::form)
 }
 

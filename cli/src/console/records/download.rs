@@ -58,7 +58,7 @@ async fn results(
     incomplete: fn(&Found<String>) -> String,
 ) -> Result<String, FieldError> {
     let topic = client.admin().describe_topic(topic).await.map_err(FieldError::form)?;
-    let search = Search::new(parameters);
+    let search = Search::new(parameters)?;
     let render = |record: &_| {
         let line = line(record);
         let bytes = line.len();

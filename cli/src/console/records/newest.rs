@@ -12,10 +12,9 @@ use tidelog_client::Offset;
 use tokio::time::Instant;
 
 use super::found::{Ended, Found, Places};
-use super::reader::{Limits, Ranges, Reader};
+use super::reader::{Limits, Ranges, Reader, WHOLE_LOG};
 use crate::console::content::{Query, Readable};
 use crate::console::request::FieldError;
-use crate::views::offsets::Place;
 
 /// The factor by which the window of offsets grows if the previous window was read within [`FAST`].
 const GROWTH: u64 = 8;
@@ -45,7 +44,7 @@ pub(super) async fn find<R>(
     let mut found = Found::new();
     // The offset range of each partition that remains to be searched. Its end moves down with each window.
     let mut left = Ranges::new();
-    for (number, (start, end)) in reader.ranges(partitions, Place::Start, limits, &mut found.missing).await {
+    for (number, (start, end)) in reader.ranges(partitions, WHOLE_LOG, limits, &mut found.missing).await {
         let top = before.get(&number).map_or(end, |before| end.min(*before));
         found.offsets += end.get().saturating_sub(start.get());
         found.looked_at += end.get().saturating_sub(top.get().max(start.get()));
@@ -63,7 +62,7 @@ pub(super) async fn find<R>(
         let low = |(start, top): &(Offset, Offset)| Offset::new(top.get().saturating_sub(window)).max(*start);
         let ranges: Ranges = left.iter().map(|(number, range)| (*number, (low(range), range.1))).collect();
         let begun = Instant::now();
-        let pass = reader.read(query, &ranges, deadline, |record| {
+        let pass = reader.read(query, None, &ranges, deadline, |record| {
             kept.keep(&record, &render);
             true
         });

@@ -1,4 +1,4 @@
-//! Searches forwards from an offset or time, oldest records first.
+//! Searches a range of offsets or times, oldest records first.
 
 use tokio::time::Instant;
 
@@ -7,16 +7,17 @@ use super::reader::{Limits, Ranges, Reader};
 use crate::console::content::{Query, Readable};
 use crate::console::request::FieldError;
 use crate::views::error::RequestError;
-use crate::views::offsets::Place;
+use crate::views::offsets::{OffsetRange, Place};
 use crate::views::unix_time::check_not_time;
 
-/// Reads forwards until a limit is reached. A partition listed in `next` starts at that offset; the others start at
-/// `from`.
+/// Reads forwards until a limit is reached. A partition listed in `next` starts at that offset; the others start
+/// where the range does.
 pub(super) async fn find<R>(
     reader: &Reader<'_>,
     query: &Query,
     partitions: &[u32],
-    (from, next): (Place, &Places),
+    range: OffsetRange,
+    next: &Places,
     limits: Limits,
     render: impl Fn(&Readable) -> (R, usize),
 ) -> Result<Found<R>, FieldError> {
@@ -24,10 +25,12 @@ pub(super) async fn find<R>(
     let mut found = Found::new();
     found.rest.clone_from(next);
     let mut ranges = Ranges::new();
-    let stored = reader.ranges(partitions, from, limits, &mut found.missing).await;
-    if let Place::Offset(number) = from {
-        check_not_time(number, stored.values().map(|(_, end)| *end))
-            .map_err(|error| FieldError::new("from", RequestError::from(error)))?;
+    let stored = reader.ranges(partitions, range, limits, &mut found.missing).await;
+    for (field, place) in [("from", Some(range.from)), ("to", range.to)] {
+        if let Some(Place::Offset(number)) = place {
+            check_not_time(number, stored.values().map(|(_, end)| *end))
+                .map_err(|error| FieldError::new(field, RequestError::from(error)))?;
+        }
     }
     for (number, (from, end)) in stored {
         let from = next.get(&number).copied().unwrap_or(from);
@@ -39,7 +42,8 @@ pub(super) async fn find<R>(
     }
     if !ranges.is_empty() {
         let (mut bytes, mut is_full) = (0, false);
-        let pass = reader.read(query, &ranges, deadline, |readable| {
+        let time_filter = range.time_filter();
+        let pass = reader.read(query, time_filter.as_deref(), &ranges, deadline, |readable| {
             let record = &readable.record;
             let (rendered, rendered_bytes) = render(&readable);
             bytes += rendered_bytes;

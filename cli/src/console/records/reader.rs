@@ -11,7 +11,7 @@ use super::found::Places;
 use crate::console::content::{Codec, Query, Readable, Schemas, Sieve, Skipped};
 use crate::console::request::FieldError;
 use crate::views::error::RequestError;
-use crate::views::offsets::Place;
+use crate::views::offsets::{OffsetRange, Place};
 use crate::views::partitions::{chosen, offsets_at};
 
 /// Size limits for the consumer's buffer and for a decompressed batch. Both are small, because the console runs inside
@@ -27,6 +27,9 @@ const LOOKUP_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The maximum number of partitions that are asked on their own at once.
 const LOOKUPS_MAX: usize = 64;
+
+/// The range of all stored records.
+pub(super) const WHOLE_LOG: OffsetRange = OffsetRange { from: Place::Start, to: None };
 
 /// The limits of a search.
 #[derive(Clone, Copy, Debug)]
@@ -73,23 +76,23 @@ impl<'a> Reader<'a> {
         chosen(self.topic, &asked).map_err(|error| FieldError::new("partition", error))
     }
 
-    /// Returns the offsets from `from` to the end of each partition. A partition that does not answer is reported in
-    /// `missing`, and leaves a third of the time for reading the others.
+    /// Returns the offsets of `range` in each partition. A partition that does not answer is reported in `missing`,
+    /// and leaves a third of the time for reading the others.
     pub(super) async fn ranges(
         &self,
         partitions: &[u32],
-        from: Place,
+        range: OffsetRange,
         limits: Limits,
         missing: &mut Vec<String>,
     ) -> Ranges {
         let deadline = Instant::now() + limits.time * 2 / 3;
         let separately = async {
             sleep(LOOKUP_PATIENCE).await;
-            let look_up = |number| async move { timeout_at(deadline, self.look_up(&[number], from)).await };
+            let look_up = |number| async move { timeout_at(deadline, self.look_up(&[number], range)).await };
             stream::iter(partitions.to_vec()).map(look_up).buffered(LOOKUPS_MAX).collect::<Vec<_>>().await
         };
         let answers = tokio::select! {
-            Ok(ranges) = self.look_up(partitions, from) => return ranges,
+            Ok(ranges) = self.look_up(partitions, range) => return ranges,
             answers = separately => answers,
         };
         let mut ranges = Ranges::new();
@@ -103,17 +106,21 @@ impl<'a> Reader<'a> {
         ranges
     }
 
-    async fn look_up(&self, partitions: &[u32], from: Place) -> Result<Ranges, RequestError> {
+    async fn look_up(&self, partitions: &[u32], range: OffsetRange) -> Result<Ranges, RequestError> {
         let admin = self.client.admin();
         let at = |place| offsets_at(&admin, self.topic.name.as_str(), partitions, place, IsolationLevel::ReadCommitted);
-        let starts = at(from).await?;
-        let ends = at(Place::End).await?;
+        let starts = at(range.from).await?;
+        let mut ends = at(Place::End).await?;
+        // A time does not lower the end: timestamps may be out of order, so any later offset can still be in the range.
+        if let Some(to) = range.to.filter(|to| !matches!(to, Place::Time(_))) {
+            ends = ends.into_iter().zip(at(to).await?).map(|(end, to)| end.min(to)).collect();
+        }
         Ok(partitions.iter().copied().zip(starts.into_iter().zip(ends)).collect())
     }
 
     /// Reads a single record; `None` if there is none at this offset.
     pub(super) async fn record(&self, partition: u32, offset: Offset) -> Result<Option<Readable>, FieldError> {
-        let stored = self.look_up(&[partition], Place::Start).await.map_err(FieldError::form)?;
+        let stored = self.look_up(&[partition], WHOLE_LOG).await.map_err(FieldError::form)?;
         if !stored.values().any(|(start, end)| (*start..*end).contains(&offset)) {
             return Ok(None);
         }
@@ -123,7 +130,7 @@ impl<'a> Reader<'a> {
             found = Some(readable).filter(|readable| readable.record.offset == offset);
             false
         };
-        let mut pass = self.read(&Query::All, &ranges, Instant::now() + RECORD_TIMEOUT, take).await?;
+        let mut pass = self.read(&Query::All, None, &ranges, Instant::now() + RECORD_TIMEOUT, take).await?;
         match pass.problems.pop() {
             Some(problem) => Err(FieldError::form(problem)),
             None if pass.is_out_of_time => Err(FieldError::form("the record was not read in time; try again")),
@@ -132,9 +139,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Passes the matches in each range to `take`. Stops early at the deadline, or if `take` returns false.
+    /// `time_filter` is a filter on timestamps that the matches must also pass.
     pub(super) async fn read(
         &self,
         query: &Query,
+        time_filter: Option<&str>,
         ranges: &Ranges,
         deadline: Instant,
         mut take: impl FnMut(Readable) -> bool,
@@ -142,9 +151,11 @@ impl<'a> Reader<'a> {
         let limits = DecodeLimits { decompressed_bytes_max: BATCH_BYTES_MAX, ..DecodeLimits::DEFAULT };
         let mut builder = self.client.consumer().out_of_range(OutOfRange::Earliest).decode_limits(limits);
         builder = builder.isolation_level(IsolationLevel::ReadCommitted).buffer_bytes(BUFFER_BYTES);
-        if let Some(filter) = query.for_brokers(&self.codec) {
-            builder = builder.filter(filter);
-        }
+        builder = match (query.for_brokers(&self.codec), time_filter) {
+            (Some(filter), Some(times)) => builder.filter(format!("{times} && ({filter})").as_str()),
+            (Some(filter), None) | (None, Some(filter)) => builder.filter(filter),
+            (None, None) => builder,
+        };
         let topic = self.topic.name.as_str();
         for (partition, (from, end)) in ranges {
             builder = builder.assign_until(topic, *partition, Position::Offset(*from), *end);

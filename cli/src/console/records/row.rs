@@ -3,30 +3,32 @@
 use maud::{Markup, html};
 use tidelog_client::ConsumedRecord;
 
-use crate::console::components::number::number;
+use crate::console::components::number::offset_link;
 use crate::console::components::table::{Column, numbers, text, times};
 use crate::console::components::time::moment;
-use crate::console::content::{Readable, Shape, key_line, unfolding};
+use crate::console::content::{Readable, Shape, key_line, unfolded};
 
 pub(super) const COLUMNS: [Column; 5] =
     [times("Time"), numbers("Partition"), numbers("Offset"), text("Key"), text("Value")];
 
 /// Returns the table cells for a record. With `may_write`, they include a link to produce a copy of the record.
-pub(super) fn row(readable: &Readable, shape: Shape, may_write: bool) -> Vec<Markup> {
+pub(super) fn row(readable: &Readable, shape: Shape, may_write: bool, is_open: bool) -> Vec<Markup> {
     let ConsumedRecord { topic, partition, offset, timestamp_ms, .. } = &readable.record;
     let actions = html! {
         p.links {
             a.copy href={ "/topics/" (topic) "/records/" (partition) "/" (offset) } title="The record as JSON" {
                 "Copy"
             }
-            @if may_write { " " a href={ "?again=" (partition) ":" (offset) "#write" } { "Write again" } }
+            @if may_write {
+                " " a href={ "/topics/" (topic) "/write?again=" (partition) ":" (offset) } { "Write again" }
+            }
         }
     };
     vec![
         moment(*timestamp_ms),
         html! { (partition) },
-        number(offset.get()),
+        offset_link(topic.as_str(), partition.get(), offset.get()),
         key_line(readable, shape),
-        unfolding(readable, shape, |_| true, &actions),
+        html! { details.record open[is_open] { (unfolded(readable, shape, |_| true, &actions)) } },
     ]
 }

@@ -51,28 +51,26 @@ pub(crate) async fn form(view: View<'_>, topic: &TopicDescription) -> Markup {
     let partition = form.partition(topic, "", Some("by key"));
     html! {
         section id="write" {
-            details open[form.is_refused() || again.is_some()] {
-                summary { "Write a record" }
-                form.fields method="post" action={ "/topics/" (topic.name) "/records" } {
-                    @if let Some((_, Err(error))) = &again { p.problem.whole { (error.message) } }
-                    @match (record, &again) {
-                        (Some(record), _) => (record.fields(form, &view.codec(topic.name.as_str()), &partition)),
-                        (None, Some((place, _))) => {
-                            input type="hidden" name="again" value=(place);
-                            p.whole {
-                                "The record at " (place) " is not plain text or has another schema, so it cannot be edited. "
-                                "The form writes an exact copy."
-                            }
-                            (partition)
+            h2 { "Write a record" }
+            form.fields method="post" action={ "/topics/" (topic.name) "/records" } {
+                @if let Some((_, Err(error))) = &again { p.problem.whole { (error.message) } }
+                @match (record, &again) {
+                    (Some(record), _) => (record.fields(form, &view.codec(topic.name.as_str()), &partition)),
+                    (None, Some((place, _))) => {
+                        input type="hidden" name="again" value=(place);
+                        p.whole {
+                            "The record at " (place) " is not plain text or has another schema, so it cannot be "
+                            "edited. The form writes an exact copy."
                         }
-                        (None, None) => {}
+                        (partition)
                     }
-                    input type="hidden" name="original" value=(form.value("original", decoded_place.unwrap_or_default()));
-                    (form.problem())
-                    button { "Write" }
-                    @if let Some(place) = decoded_place {
-                        button.second-choice name="again" value=(place) { "Write an exact copy instead" }
-                    }
+                    (None, None) => {}
+                }
+                input type="hidden" name="original" value=(form.value("original", decoded_place.unwrap_or_default()));
+                (form.problem())
+                button { "Write" }
+                @if let Some(place) = decoded_place {
+                    button.second-choice name="again" value=(place) { "Write an exact copy instead" }
                 }
             }
         }
@@ -111,5 +109,5 @@ pub(crate) async fn write(
     drop(producer.close().await);
     let written = written?;
     let offset = written.offset.unwrap_or(Offset::ZERO);
-    Ok(format!("/topics/{topic}?from={offset}&partition={}&done=written#records", written.partition))
+    Ok(format!("/topics/{topic}?from={offset}&partition={}&done=written", written.partition))
 }

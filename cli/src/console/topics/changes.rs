@@ -32,7 +32,7 @@ pub(super) fn create_form(view: View<'_>) -> Markup {
     let input = |label, name, placeholder, is_required| {
         form.input(Field { label, name, placeholder, is_required, ..Field::default() })
     };
-    let configs = Field { label: "Configs", name: "configs", placeholder: "retention_ms=86400000", ..Field::default() };
+    let configs = Field { label: "Configs", name: "configs", placeholder: "retention_ms=7d", ..Field::default() };
     let fields = html! {
         (input("Name", "name", "orders", true))
         (input("Partitions", "partitions", "the brokers' default", false))
@@ -59,11 +59,6 @@ pub(crate) async fn create(client: &Client, fields: &Parameters) -> Result<Strin
     Ok(format!("/topics/{name}?done=created"))
 }
 
-pub(super) fn alter_form(view: View<'_>, topic: &TopicDescription) -> Markup {
-    let keys = topic.configs.iter().filter(|config| !config.read_only).map(|config| config.key.as_str());
-    Form::new("configs", view.refusal).config_section(keys, &format!("/topics/{}/configs", topic.name))
-}
-
 /// Changes a config and returns the URL of the topic's page.
 pub(crate) async fn alter(client: &Client, topic: &str, fields: &Parameters) -> Result<String, FieldError> {
     let key = field(fields, "key").to_owned();
@@ -72,7 +67,7 @@ pub(crate) async fn alter(client: &Client, topic: &str, fields: &Parameters) -> 
         value => ConfigChange::Set { key, value: value.to_owned() },
     };
     client.admin().alter_topic_configs(topic, [change]).await.map_err(refused("value"))?;
-    Ok(format!("/topics/{topic}?done=altered#configs"))
+    Ok(format!("/topics/{topic}/configs?done=altered"))
 }
 
 pub(super) async fn add_partitions_form(view: View<'_>, topic: &TopicDescription) -> Markup {
@@ -97,7 +92,7 @@ pub(crate) async fn add_partitions(client: &Client, topic: &str, fields: &Parame
     let count = whole(fields, "count")?.ok_or_else(|| FieldError::new("count", "the new total is missing"))?;
     check_confirmation("topic", topic, fields)?;
     client.admin().create_partitions(topic, count).await.map_err(refused("count"))?;
-    Ok(format!("/topics/{topic}?done=grown#partitions"))
+    Ok(format!("/topics/{topic}/partitions?done=grown"))
 }
 
 pub(super) fn delete_records_form(view: View<'_>, topic: &TopicDescription) -> Markup {
@@ -137,26 +132,36 @@ pub(crate) async fn delete_records(client: &Client, topic: &str, fields: &Parame
         None => admin.delete_all_records(topic, partition).await,
     };
     let start = start.map_err(refused("before"))?;
-    Ok(format!("/topics/{topic}?done=trimmed&partition={partition}&start={start}#partitions"))
+    Ok(format!("/topics/{topic}/partitions?done=trimmed&partition={partition}&start={start}"))
 }
 
 pub(super) async fn delete_form(view: View<'_>, topic: &TopicDescription) -> Markup {
     let form = Form::new("deletion", view.refusal);
-    let button = html! { button.danger { "Delete the topic and its records permanently" } };
     let action = format!("/topics/{}/deletion", topic.name);
     let queues = timeout(QUEUES_TIMEOUT, TopicQueue::list(view.client, topic.name.as_str())).await;
     let all = timeout(QUEUES_TIMEOUT, Queues::list(view.client)).await;
     let writers = all.into_iter().flatten().flat_map(|queues| queues.writing_to(topic.name.as_str()));
-    let fields = html! {
-        @for queue in writers { p { "Queue " (queue) " drops its dead letters once this topic is deleted." } }
-        @if let Ok(Ok(queues)) = queues {
-            @for queue in queues { p { "This also deletes " (queue) "." } }
-        } @else {
-            p { "This also deletes any queues of the topic." }
+    html! {
+        section id="delete-topic" {
+            h2 { "Delete the topic" }
+            form.fields method="post" action=(action) {
+                div.whole {
+                    p { "This deletes all records of the topic, and cannot be undone." }
+                    @for queue in writers {
+                        p { "Queue " (queue) " drops its dead letters once this topic is deleted." }
+                    }
+                    @if let Ok(Ok(queues)) = queues {
+                        @for queue in queues { p { "This also deletes " (queue) "." } }
+                    } @else {
+                        p { "This also deletes any queues of the topic." }
+                    }
+                }
+                (form.confirmation(topic.name.as_str()))
+                (form.problem())
+                button.danger { "Delete the topic and its records permanently" }
+            }
         }
-        (form.confirmation(topic.name.as_str()))
-    };
-    form.section("delete-topic", "Delete the topic", &action, &fields, &button)
+    }
 }
 
 /// Deletes a topic and returns the URL of the topic list.

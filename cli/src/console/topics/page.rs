@@ -1,4 +1,4 @@
-//! The page of a topic: records, partitions, groups, queues and configs.
+//! The page of a topic: a summary, and tabs for its records, partitions, consumers and configs.
 
 use futures_util::{StreamExt, future, stream};
 use maud::{Markup, html};
@@ -7,11 +7,14 @@ use tidelog_client::{
 };
 
 use super::replicas::{self, Replicas};
-use super::{changes, throughput};
-use crate::console::components::number::{known, number, size};
+use super::{Tab, changes, throughput};
+use crate::console::components::configs::{self, Config};
+use crate::console::components::form::read_only;
+use crate::console::components::number::{known, known_size, number, offset_link, size};
 use crate::console::components::table::{numbers, table, text};
 use crate::console::view::{ANSWER_TIMEOUT, Shown, View};
 use crate::console::{groups, queues, records, transactions};
+use crate::topic_configs::config;
 use crate::views::transactions::held_back;
 
 /// Maximum number of topics or groups that are described at once.
@@ -20,72 +23,161 @@ pub(super) const LOOKUPS_MAX: usize = 16;
 /// The maximum number of consumer groups that the page examines when it looks for this topic's readers.
 const GROUPS_MAX: usize = 200;
 
-pub(crate) async fn show(view: View<'_>, topic: &str) -> Shown {
+/// The tabs, with their titles.
+const TABS: [(Tab, &str); 4] = [
+    (Tab::Records, "Records"),
+    (Tab::Partitions, "Partitions"),
+    (Tab::Consumers, "Consumers"),
+    (Tab::Configs, "Configs"),
+];
+
+pub(crate) async fn show(view: View<'_>, name: &str, tab: Tab) -> Shown {
     let admin = view.client.admin();
-    let described = admin.describe_topic(topic).await?;
+    let topic = &admin.describe_topic(name).await?;
     // The "Follow" button polls for just the records section, so skip the rest of the page.
     if view.parameter("section") == "records" {
-        return Ok(records::section(view, &described).await);
+        return Ok(records::section(view, topic).await);
     }
-    let records = async {
-        if view.is_refresh {
-            html! {}
-        } else {
-            records::section(view, &described).await
+
+    let content = async {
+        match tab {
+            Tab::Records => records_tab(view, topic).await,
+            Tab::Partitions => partitions_tab(view, topic).await,
+            Tab::Consumers => consumers_tab(view, topic).await,
+            Tab::Configs => configs_tab(view, topic),
+            Tab::Write if has_form(view, topic, Operation::Write) => records::write_form(view, topic).await,
+            Tab::Write => without_form(view, topic, "write", "tidelog produce"),
+            Tab::Deletion if has_form(view, topic, Operation::Delete) => changes::delete_form(view, topic).await,
+            Tab::Deletion => without_form(view, topic, "delete", "tidelog topic delete"),
         }
     };
-    let (throughput, replicas, tiers, held, groups, queues, records) = tokio::join!(
-        throughput::section(&admin, &described),
-        Replicas::of_holders(&admin, &described),
-        admin.describe_tier(&described, ANSWER_TIMEOUT),
-        held_back(&admin, &described),
-        groups_of(&admin, &described),
-        queues_of(view, &described),
-        records
-    );
-    // Only brokers write to internal topics.
-    let may_change = view.may_change && !described.internal && !view.is_refresh;
-    let may = |operation| may_change && view.may(operation, Resource::Topic(described.name.as_str()));
+    let (replicas, content) = tokio::join!(Replicas::of_leaders(&admin, std::slice::from_ref(topic)), content);
+
     Ok(html! {
-        @if !view.is_refresh {
-            (view.names.heading(topic))
-            nav.sections aria-label="On this page" {
-                a href="#records" { "Records" }
-                a href="#partitions" { "Partitions" }
-                a href="#groups" { "Groups" }
-                a href="#queues" { "Queues" }
-                a href="#configs" { "Configs" }
+        div.title {
+            div { (view.names.heading(name)) }
+            @if has_form(view, topic, Operation::Write) && tab != Tab::Write {
+                a.button href=(Tab::Write.address(name)) { "Write a record" }
+            }
+            @if has_form(view, topic, Operation::Delete) && tab != Tab::Deletion {
+                a.button.second-choice href=(Tab::Deletion.address(name)) { "Delete…" }
             }
         }
+        section data-live id="summary" { (summary(topic, &replicas)) }
+        nav.tabs aria-label="Parts of the topic" {
+            @for (other, title) in TABS {
+                a href=(other.address(name)) aria-current=[(other == tab).then_some("page")] { (title) }
+            }
+        }
+        (content)
+    })
+}
+
+/// Checks whether the page has the form for an operation. A refresh needs no forms.
+fn has_form(view: View<'_>, topic: &TopicDescription, operation: Operation) -> bool {
+    !view.is_refresh && may(view, topic, operation)
+}
+
+fn may(view: View<'_>, topic: &TopicDescription, operation: Operation) -> bool {
+    // Only brokers write to internal topics.
+    view.may_change && !topic.internal && view.may(operation, Resource::Topic(topic.name.as_str()))
+}
+
+/// Explains why a form is missing that needs `permission` and does the same as `command`.
+fn without_form(view: View<'_>, topic: &TopicDescription, permission: &str, command: &str) -> Markup {
+    html! {
+        @if topic.internal {
+            p.problem { "Only brokers change an internal topic." }
+        } @else if view.may_change {
+            p.problem { "This form needs the permission " code { (permission) } " on the topic." }
+        } @else {
+            (read_only(command))
+        }
+    }
+}
+
+fn summary(topic: &TopicDescription, replicas: &Replicas) -> Markup {
+    let unled = topic.partitions.iter().filter(|partition| partition.leader.is_none()).count();
+    html! {
+        dl.summary {
+            div { dt { "Offsets" } dd { (known(replicas.sum(topic, replicas::records_in))) } }
+            div { dt { "Size" } dd { (known_size(replicas.sum(topic, |replica| replica.log_bytes))) } }
+            div {
+                dt { "Partitions" }
+                dd { (topic.partitions.len()) @if unled > 0 { ", " span.problem { (unled) " without a leader" } } }
+            }
+            div { dt { "Replicas" } dd { (topic.replication_factor) } }
+            @if let Some(policy) = config(topic, "cleanup_policy") {
+                div { dt { "Cleanup" } dd { (policy) } }
+                @if policy.contains("delete") { div { dt { "Kept for" } dd { (super::retention(topic)) } } }
+            }
+        }
+    }
+}
+
+async fn records_tab(view: View<'_>, topic: &TopicDescription) -> Markup {
+    let admin = view.client.admin();
+    let records = async { if view.is_refresh { None } else { Some(records::section(view, topic).await) } };
+    let (held, records) = tokio::join!(held_back(&admin, topic), records);
+    html! {
+        // An open transaction hides the newest records, so it is named above them.
+        section data-live id="held" { @if !held.is_empty() { (transactions::held_back_table(&held)) } }
+        @if let Some(records) = records { (records) }
+    }
+}
+
+async fn partitions_tab(view: View<'_>, topic: &TopicDescription) -> Markup {
+    let admin = view.client.admin();
+    let (throughput, replicas, tiers) = tokio::join!(
+        throughput::section(&admin, topic),
+        Replicas::of_holders(&admin, topic),
+        admin.describe_tier(topic, ANSWER_TIMEOUT),
+    );
+    html! {
         (throughput)
-        (records)
-        @if may(Operation::Write) { (records::write_form(view, &described).await) }
         section data-live id="partitions" {
-            h2 { "Partitions" }
-            (partitions(&described, &replicas))
+            (partitions(topic, &replicas))
             @if !tiers.is_empty() {
-                h3 { "Tiered storage" }
+                h2 { "Tiered storage" }
                 (tier_table(&tiers))
             }
-            @if !held.is_empty() { (transactions::held_back_table(&held)) }
         }
-        @if may(Operation::Alter) { (changes::add_partitions_form(view, &described).await) }
-        @if may(Operation::Delete) { (changes::delete_records_form(view, &described)) }
-        section data-live id="groups" {
-            h2 { "Groups that read it" }
-            (groups)
+        @if has_form(view, topic, Operation::Alter) { (changes::add_partitions_form(view, topic).await) }
+        @if has_form(view, topic, Operation::Delete) { (changes::delete_records_form(view, topic)) }
+    }
+}
+
+async fn consumers_tab(view: View<'_>, topic: &TopicDescription) -> Markup {
+    let admin = view.client.admin();
+    let (groups, queues) = tokio::join!(groups_of(&admin, topic), queues_of(view, topic));
+    html! {
+        section data-live id="groups" { h2 { "Groups" } (groups) }
+        section data-live id="queues" { h2 { "Queues" } (queues) }
+    }
+}
+
+/// Lists the effective configs. Configs that are set on the topic itself come first.
+fn configs_tab(view: View<'_>, topic: &TopicDescription) -> Markup {
+    let mut entries: Vec<&ConfigEntry> = topic.configs.iter().collect();
+    entries.sort_by_key(|entry| entry.source != ConfigSource::Topic);
+    let listed = entries.into_iter().map(|entry| Config {
+        key: &entry.key,
+        value: entry.value.as_deref().unwrap_or_default(),
+        set_by: match entry.source {
+            ConfigSource::Topic => Some("this topic"),
+            ConfigSource::Broker => Some("the brokers"),
+            ConfigSource::Default | ConfigSource::Unknown => None,
+        },
+        is_read_only: entry.read_only,
+    });
+    let listed: Vec<Config<'_>> = listed.collect();
+
+    html! {
+        @if has_form(view, topic, Operation::AlterConfigs) {
+            (configs::form(view, &listed, &Tab::Configs.address(topic.name.as_str())))
         }
-        section data-live id="queues" {
-            h2 { "Queues that read it" }
-            (queues)
-        }
-        section data-live id="configs" {
-            h2 { "Configs" }
-            (configs(&described))
-        }
-        @if may(Operation::AlterConfigs) { (changes::alter_form(view, &described)) }
-        @if may(Operation::Delete) { (changes::delete_form(view, &described).await) }
-    })
+        section data-live id="configs" { (configs::list(&listed, may(view, topic, Operation::AlterConfigs))) }
+    }
 }
 
 fn partitions(topic: &TopicDescription, replicas: &Replicas) -> Markup {
@@ -98,10 +190,15 @@ fn partitions(topic: &TopicDescription, replicas: &Replicas) -> Markup {
                 None => { span.problem { "none" } },
             } },
             replicas.holders(topic, partition),
-            known(replica.map(|replica| replica.log_start_offset.get())),
+            match replica {
+                Some(replica) => {
+                    offset_link(topic.name.as_str(), partition.partition.get(), replica.log_start_offset.get())
+                }
+                None => known(None),
+            },
             known(replica.map(|replica| replica.high_watermark.get())),
             known(replica.map(replicas::records_in)),
-            html! { @match replica { Some(replica) => (size(replica.log_bytes)), None => "–" } },
+            known_size(replica.map(|replica| replica.log_bytes)),
             html! { (partition.leader_epoch) },
         ]
     };
@@ -172,23 +269,4 @@ async fn queues_of(view: View<'_>, topic: &TopicDescription) -> Markup {
         },
         Err(error) => { p.problem { "The queues cannot be listed: " (error) } },
     } }
-}
-
-/// Lists the effective configs. Configs that are set on the topic itself come first.
-fn configs(topic: &TopicDescription) -> Markup {
-    let mut configs: Vec<_> = topic.configs.iter().collect();
-    configs.sort_by_key(|config| config.source != ConfigSource::Topic);
-    let row = |config: &ConfigEntry| {
-        vec![
-            html! { (config.key) },
-            html! { (config.value.as_deref().unwrap_or("–")) },
-            html! { @match config.source {
-                ConfigSource::Topic => { strong { "this topic" } },
-                ConfigSource::Broker => { "the brokers" },
-                ConfigSource::Default | ConfigSource::Unknown => { span.hint { "default" } },
-            } },
-        ]
-    };
-    let columns = [text("Config"), text("Value"), text("Set by")];
-    table("Configs", &columns, configs.into_iter().map(row), "There are none.")
 }

@@ -86,6 +86,11 @@ impl Replicas {
         self.at(topic, partition, partition.leader?)
     }
 
+    /// Adds up a value of the leaders of all partitions; `None` if one of them is unknown.
+    pub(super) fn sum(&self, topic: &TopicDescription, value: fn(&ReplicaDescription) -> u64) -> Option<u64> {
+        topic.partitions.iter().map(|partition| self.leaders(topic, partition).map(value)).sum()
+    }
+
     /// Lists the brokers that have a replica of a partition, each with its lag in offsets.
     pub(super) fn holders(&self, topic: &TopicDescription, partition: &PartitionDescription) -> Markup {
         let end = |broker: BrokerId| self.at(topic, partition, broker).map(|replica| replica.log_end_offset.get());

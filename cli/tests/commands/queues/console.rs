@@ -68,7 +68,7 @@ fn a_read_only_console_shows_queues_as_text_and_changes_nothing() {
     ] {
         assert!(!page(&broker, &format!("/queues{path}"), expected).contains("method=\"post\""), "{path}");
     }
-    for path in ["/", "/topics/orders"] {
+    for path in ["/", "/topics/orders/consumers"] {
         let shown = page(&broker, path, "Dead letters");
         assert!(shown.contains("<a href=\"/queues/emails/dlq\"><data value=\"1\">"), "{path}: {shown}");
     }
@@ -96,7 +96,7 @@ fn the_console_manages_queues_and_tasks() {
         let (status, answer) = post(&broker.http_address, &format!("/queues{form}"), "other.example", "");
         assert!(status == 400 && answer.contains("another origin"), "{form}: {answer}");
     }
-    send(&broker, "/queues/emails/configs", "key=lock_ms&value=2m", "120000 (2 minutes)");
+    send(&broker, "/queues/emails/configs", "key=lock_ms&value=2m", "lock_ms2 minutes");
     send(&broker, "/queues/emails/pause", "", "The queue is paused");
     send(&broker, "/queues/emails/resume", "", "The queue is resumed");
     assert!(page(&broker, "/queues/emails?to=start", "Seek to these").contains("name=\"0\" value=\"0\""));

@@ -23,7 +23,7 @@ fn commands_name_the_queues_that_they_leave_out_or_delete() {
 
     names(broker.done(&format!("backup orders {first}")), " is backed up");
     assert_eq!(broker.column(&format!("backup orders {second}"), "backup", "queues"), [json!(["emails"])]);
-    names(get(&broker.http_address, "/topics/orders", "localhost").1, ".");
+    names(get(&broker.http_address, "/topics/orders/deletion", "localhost").1, ".");
     names(broker.done("topic delete orders"), " is deleted with it; its dead-letter topic emails.dlq stays");
     names(broker.done(&format!("restore orders {first}")), " is not restored");
     assert_eq!(broker.column(&format!("restore copy {second}"), "restored", "omitted_queues"), queues(2));
@@ -51,12 +51,12 @@ fn commands_and_forms_warn_of_the_queues_that_lose_their_order_or_their_dead_let
     broker.done("topic add-partitions orders 2");
     broker.done("queue create plain --topic orders");
     broker.produce("orders -k u7", "1\n2\n");
-    let page = |topic| get(&broker.http_address, &format!("/topics/{topic}"), "localhost").1;
-    for text in [page("orders"), broker.run("topic add-partitions orders 3").stderr] {
+    let page = |tab| get(&broker.http_address, &format!("/topics/{tab}"), "localhost").1;
+    for text in [page("orders/partitions"), broker.run("topic add-partitions orders 3").stderr] {
         assert!(text.contains("queue emails (backlog: 2 records) orders records by key"), "{text}");
         assert!(text.contains("by these queues: plain"), "{text}");
     }
-    for text in [page("emails.dlq"), broker.done("topic delete emails.dlq")] {
+    for text in [page("emails.dlq/deletion"), broker.done("topic delete emails.dlq")] {
         assert!(text.contains("ueue emails drops its dead letters"), "{text}");
     }
     assert_eq!(broker.column("topic delete plain.dlq", "deleted", "queues_dropping_dead_letters"), [json!(["plain"])]);

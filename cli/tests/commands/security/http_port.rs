@@ -10,7 +10,9 @@ use crate::broker::Broker;
 use crate::http::{ask, post, text};
 
 const PAGES: &str = "/ /brokers /alerts /topics /groups /groups/payroll /queues/payslips /queues/payslips/dlq \
-                     /users /schedules /routes /amqp /connections";
+                     /users /schedules /routes /amqp /connections /topics/salaries/partitions \
+                     /topics/salaries/consumers /topics/salaries/configs /topics/salaries/write?again=0:0 \
+                     /topics/salaries/deletion";
 
 /// The paths that show a record.
 const RECORDS: &str = "/topics/salaries /topics/salaries/records.jsonl /topics/salaries/records.csv \
@@ -77,13 +79,14 @@ fn each_path_serves_what_the_rules_of_its_caller_allow() {
 }
 
 /// Every form that changes the cluster, with valid fields, in an order in which each succeeds.
-const FORMS: [(&str, &str); 19] = [
+const FORMS: [(&str, &str); 20] = [
     ("/topics", "name=new&partitions=1"),
     ("/topics/new/records", "value=a"),
     ("/topics/new/configs", "key=retention_ms&value=3600000"),
     ("/topics/new/start", "partition=0&before=1&confirmation=new"),
     ("/topics/new/deletion", "confirmation=new"),
     ("/groups/billing/offsets", "orders%2F0=0"),
+    ("/groups/billing/deletion", "confirmation=billing"),
     ("/queues", "name=other&topic=orders"),
     ("/queues/other/offsets", "0=0"),
     ("/queues/other/deletion", "confirmation=other"),

@@ -29,7 +29,7 @@ fn a_tiered_topic_is_described_exported_and_applied() {
     assert_eq!(tier["uploaded_end_offset"], 2);
     assert!(tier["stored_bytes"].as_u64() > Some(0) && tier["fault"].is_null(), "{tier}");
     assert!(broker.done("topic describe t").contains("LOCAL START"));
-    assert!(get(&broker.http_address, "/topics/t", &broker.http_address).1.contains("Uploaded end"));
+    assert!(get(&broker.http_address, "/topics/t/partitions", &broker.http_address).1.contains("Uploaded end"));
 
     let exported = broker.done("export");
     assert!(exported.contains("tiered"), "{exported}");
