@@ -7,119 +7,12 @@
 // `region`; a group `billing`, which has read them and has no members; a queue `emails` with three dead letters; and a
 // topic `access` under constant load, with a queue `audit` that has no members. `emails` has a schedule `digest`, and a
 // route `to-europe` has read `orders`.
-import { spawn } from "node:child_process";
-import { mkdtempSync, mkdirSync, writeFileSync } from "node:fs";
-import { rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { browse, problems } from "./browser.mjs";
 
-const [address, screenshots, chromium = "chromium"] = process.argv.slice(2);
-const profile = mkdtempSync(join(tmpdir(), "console-"));
-mkdirSync(screenshots, { recursive: true });
-// Chromium has no sandbox for root, the usual user in containers.
-const sandbox = process.getuid() === 0 ? ["--no-sandbox"] : [];
-const browser = spawn(chromium, ["--headless", ...sandbox, "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-  "--disable-component-update", "--disable-sync", "--hide-scrollbars", "--remote-debugging-port=0", `--user-data-dir=${profile}`, "about:blank"],
-{ stdio: ["ignore", "ignore", "pipe"] });
-
-const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
-const problems = [];
-
-async function endpoint() {
-  let said = "";
-  for await (const part of browser.stderr) {
-    said += part;
-    const found = said.match(/DevTools listening on (ws:\S+)/);
-    if (found) return new URL(found[1]).host;
-  }
-  throw new Error(`${chromium} did not start: ${said}`);
-}
-
-async function open(host) {
-  const pages = await (await fetch(`http://${host}/json`)).json();
-  const socket = new WebSocket(pages.find((page) => page.type === "page").webSocketDebuggerUrl);
-  await new Promise((resolve, reject) => { socket.onopen = resolve; socket.onerror = reject; });
-  const waiting = new Map();
-  let number = 0;
-  socket.onmessage = ({ data }) => {
-    const message = JSON.parse(data);
-    if (message.id) waiting.get(message.id)(message);
-    if (message.method === "Runtime.exceptionThrown") problems.push(message.params.exceptionDetails.exception?.description ?? "a script failed");
-    if (message.method === "Log.entryAdded" && message.params.entry.level === "error") problems.push(`${message.params.entry.text} ${message.params.entry.url ?? ""}`);
-  };
-  const call = async (method, params = {}) => {
-    const id = ++number;
-    const answer = new Promise((resolve) => waiting.set(id, resolve));
-    socket.send(JSON.stringify({ id, method, params }));
-    const { result, error } = await answer;
-    if (error) throw new Error(`${method}: ${error.message}`);
-    return result;
-  };
-  await Promise.all(["Page.enable", "Runtime.enable", "Log.enable"].map((method) => call(method)));
-  return call;
-}
-
-try {
-  const call = await open(await endpoint());
-  const run = async (expression) => {
-    const { result, exceptionDetails } = await call("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
-    if (exceptionDetails) throw new Error(`${expression}: ${exceptionDetails.exception?.description}`);
-    return result.value;
-  };
-  // Waits until the page has loaded and an expression is true on it.
-  const expect = async (what, expression) => {
-    for (let tries = 0; tries < 150; tries++) {
-      if (await run(`document.readyState === "complete" && Boolean(${expression})`).catch(() => false)) return;
-      await pause(100);
-    }
-    throw new Error(`timed out waiting for: ${what}: ${await run("document.body.innerText")}`);
-  };
-  const says = (text) => expect(`the page says ${text}`, `document.body.innerText.includes(${JSON.stringify(text)})`);
-  const shoot = async (name) => writeFileSync(join(screenshots, `${name}.png`), Buffer.from((await call("Page.captureScreenshot")).data, "base64"));
-  const show = (width, height, scheme) => Promise.all([
-    call("Emulation.setDeviceMetricsOverride", { width, height, deviceScaleFactor: 1, mobile: width < 600 }),
-    call("Emulation.setEmulatedMedia", { features: [{ name: "prefers-color-scheme", value: scheme }] }),
-  ]);
-  const press = (text) => run(`[...document.querySelectorAll("button")].find((button) => button.innerText === ${JSON.stringify(text)}).click()`);
-  const follow = (text) => run(`[...document.links].find((link) => link.innerText === ${JSON.stringify(text)}).click()`);
-
-  // Lists elements with a contrast of less than 4.5:1 to their background.
-  const faint = `(() => {
-    const brightness = (color) => {
-      const [red, green, blue] = color.match(/[\\d.]+/g).map((part) => (part / 255 <= 0.03928 ? part / 255 / 12.92 : ((part / 255 + 0.055) / 1.055) ** 2.4));
-      return 0.2126 * red + 0.7152 * green + 0.0722 * blue;
-    };
-    const ground = (element) => {
-      const color = element ? getComputedStyle(element).backgroundColor : "rgb(255, 255, 255)";
-      return color.endsWith(", 0)") ? ground(element.parentElement) : color;
-    };
-    const isFaint = (element) => {
-      const [dark, light] = [getComputedStyle(element).color, ground(element)].map(brightness).sort((one, other) => one - other);
-      return (light + 0.05) / (dark + 0.05) < 4.5;
-    };
-    const hasText = (element) => [...element.childNodes].some((node) => node.nodeType === Node.TEXT_NODE && node.data.trim());
-    const shown = [...document.querySelectorAll("body *")].filter((element) => hasText(element) && element.checkVisibility() && !element.disabled);
-    return shown.filter(isFaint).map((element) => element.outerHTML.slice(0, 100));
-  })()`;
-  const look = async (path, name, width, scheme) => {
-    await show(width, 844, scheme);
-    await call("Page.navigate", { url: `http://${address}${path}` });
-    await expect(`${path} has loaded`, `location.pathname === ${JSON.stringify(path)} && document.querySelector("h1")`);
-    await shoot(`${name}-${width}-${scheme}`);
-    if (await run("document.documentElement.scrollWidth > innerWidth")) problems.push(`${path} is wider than ${width} px`);
-    for (const element of await run(faint)) problems.push(`the contrast is too low at ${path}, ${scheme}: ${element}`);
-  };
-  const submit = (form, fields) => run(`{
-    const form = document.querySelector(${JSON.stringify(form)});
-    if (form.closest("details")) form.closest("details").open = true;
-    for (const [name, value] of Object.entries(${JSON.stringify(fields)})) form.elements[name].value = value;
-    form.noValidate = true;
-    form.requestSubmit();
-  }`);
-
+await browse(async ({ call, run, expect, says, shoot, show, press, follow, visit, look, submit, forgiveRejection, click }) => {
   await show(1280, 900, "light");
   await call("Emulation.setTimezoneOverride", { timezoneId: "Asia/Kolkata" });
-  await call("Page.navigate", { url: `http://${address}/` });
+  await visit("/");
   await says("The cluster is healthy");
   await expect("the chart shows the records of all brokers", `/in: [1-9]/.test(document.querySelector("#traffic figcaption").innerText)`);
   await expect("the axis has local times", `document.querySelector("#traffic .axis time").innerText === new Date(document.querySelector("#traffic .axis time").dateTime).toTimeString().slice(0, 5)`);
@@ -145,7 +38,7 @@ try {
   await submit("main form[role=search]", { name: "ORD" });
   await expect("the search finds topics by a part of their name", `location.search && document.querySelectorAll("#topics tbody tr").length === 1`);
   await follow("orders");
-  await says("Set by");
+  await says("Searched");
   await expect("the title names the topic", `document.title.startsWith("orders · Topics")`);
   await expect("each record has one line", `document.querySelector("#found tbody tr") && [...document.querySelectorAll("#found tbody tr")].every((row) => row.offsetHeight < 40)`);
   await run(`document.querySelector("#found tbody td").click()`);
@@ -157,20 +50,19 @@ try {
   await expect("the search finds one record", `document.querySelectorAll("#found tbody tr").length === 1`);
   await run(`document.querySelector("#found summary").click()`);
   await says("region: eu");
-  await submit("#records form", { from: "yesterday" });
-  await expect("a mistake is explained at its field", `document.querySelector("#search-from-error")?.innerText.includes("yesterday")`);
+  await submit("#records form", { from: "soon" });
+  await expect("a mistake is explained at its field", `document.querySelector("#search-from-error")?.innerText.includes("soon")`);
 
+  await follow("Write a record");
+  await says("Headers");
   await submit("#write form", { key: "customer-7", value: "written here", headers: "region" });
   await expect("a rejected form keeps its input", `document.querySelector("#write-headers-error") && document.querySelector("#write textarea").value === "written here"`);
-  await expect("and the page has its own address", `location.pathname === "/topics/orders"`);
+  await expect("and the page has its own address", `location.pathname === "/topics/orders/write"`);
   await shoot("write");
-  // Chromium logs the status 400 of the rejected form as an error. That error is expected here.
-  const reported = problems.findIndex((problem) => problem.includes("400 (Bad Request)"));
-  if (reported >= 0) problems.splice(reported, 1);
+  forgiveRejection();
   await submit("#write form", { headers: "region: eu" });
   await says("The record is written");
   await says("written here");
-  await run(`document.querySelector("#found summary").click()`);
   await follow("Write again");
   await expect("a record can be written again", `document.querySelector("#write textarea")?.value === "written here"`);
 
@@ -178,14 +70,21 @@ try {
   await says("Create a topic");
   await submit("#create form", { name: "short-lived", partitions: "2" });
   await says("The topic is created.");
+  await follow("Configs");
+  await says("Set by");
   await submit("#change-configs form", { key: "retention_ms", value: "3600000" });
   await says("The config is changed.");
+  await follow("Delete…");
+  await says("cannot be undone");
   await submit("#delete-topic form", { confirmation: "short-lived" });
   await says("The topic short-lived is deleted.");
 
   await follow("access");
-  await says("Partitions");
+  await says("Searched");
+  await follow("Partitions");
   await expect("the chart shows the throughput", `/now: [1-9]/.test(document.querySelector("#throughput figcaption").innerText)`);
+  await follow("Records");
+  await says("Searched");
   const rows = `document.querySelectorAll("#found tbody tr").length`;
   const newest = `document.querySelector("#found tbody time").dateTime`;
   const [before, time] = [await run(rows), await run(newest)];
@@ -256,15 +155,19 @@ try {
   await says("The edited dead letter is redriven");
   await says("region: eu");
 
-  await follow("Schedules");
+  const more = async (title) => {
+    await click(".more summary");
+    await follow(title);
+  };
+  await more("Schedules");
   await says("Europe/Berlin");
-  await follow("Routes");
+  await more("Routes");
   await says('header.region == "eu"');
   await follow("to-europe");
   await says("This group is a route");
-  await follow("Exchanges");
+  await more("Exchanges");
   await says("AMQP clients have declared none.");
-  await follow("Connections");
+  await more("Connections");
   await says("gRPC");
 
   await show(1280, 900, "dark");
@@ -294,17 +197,7 @@ try {
     for (const scheme of ["light", "dark"]) await look(path, name, 1280, scheme);
     await look(path, name, 390, "light");
   }
-  await call("Page.navigate", { url: `http://${address}/topics/orders` });
+  await visit("/topics/orders");
   await says("written here");
   if (!await run(`Math.max(...[...document.querySelectorAll("#found tbody tr")].map((row) => row.offsetHeight)) < innerHeight / 2`)) problems.push("a record does not fit on a phone");
-} catch (error) {
-  problems.push(error.message);
-} finally {
-  browser.kill();
-  await new Promise((resolve) => browser.once("exit", resolve));
-  // Child processes of the browser may still write files. Unlike `rmSync`, `rm` also removes these when it retries.
-  await rm(profile, { recursive: true, force: true, maxRetries: 20, retryDelay: 200 });
-}
-problems.forEach((problem) => console.error(problem));
-console.log(problems.length ? "the console has problems" : `the console has no problems; screenshots are in ${screenshots}`);
-process.exitCode = problems.length ? 1 : 0;
+});
