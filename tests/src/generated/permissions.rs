@@ -12,7 +12,7 @@ const BEGINNING: &str = "\
 # Permissions
 
 Generated from the code by `just documents`. [Security](../operate/security.md#rules) explains rules.
-The [methods of AMQP](../develop/amqp-clients.md#permissions) and the [calls of HTTP](http.md#permissions) have their own tables.
+The [methods of AMQP](amqp-compatibility.md#permissions) and the [calls of HTTP](http.md#permissions) have their own tables.
 
 ## Built-in roles
 
