@@ -232,13 +232,9 @@ fn every_command_of_the_readme_works() {
 }
 
 #[test]
-fn every_command_of_the_queue_manual_works() {
+fn the_guide_to_queues_prints_what_it_shows() {
     let broker = Broker::start();
-    let mut user = User::connected_to(&broker);
-    let commands = commands("docs/develop/queues.md");
-    assert!(commands.len() > 3, "{commands:?}");
-    commands.iter().for_each(|command| user.follow(command));
-    user.finish();
+    tutorial::follow(&User::connected_to(&broker), "docs/develop/queues.md");
 }
 
 #[test]

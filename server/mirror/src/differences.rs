@@ -1,4 +1,4 @@
-//! What applications will find changed after a promotion. `docs/migrate/mirrors.md` lists the kinds.
+//! What applications will find changed after a promotion. `docs/reference/mirrors.md` lists the kinds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -185,7 +185,7 @@ export class Tidelog {
   }
 }
 
-/** An error of a broker, with a code of docs/reference/errors.md, or of the client, with one of docs/develop/browsers.md. */
+/** An error of a broker, with a code of docs/reference/errors.md, or of the client, with one of docs/reference/javascript.md. */
 export class TidelogError extends Error {
   /** @param {{ code: string, message: string, retriable?: boolean, mayBeStored?: boolean }} fields */
   constructor({ code, message, retriable = false, mayBeStored = false }) {

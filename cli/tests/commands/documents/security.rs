@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tidelog_testkit::{Process, poll};
 
-use super::{User, commands, document, examples, shell_lines};
+use super::{User, commands, document, examples, shell_lines, tutorial};
 use crate::broker::free_addresses;
 use crate::shell::Run;
 
@@ -64,8 +64,11 @@ fn admin(home: &TempDir) -> User<'_> {
 #[test]
 fn every_command_of_the_security_manual_works() {
     let home = TempDir::new().unwrap();
-    let (mut user, commands) = (admin(&home), commands("docs/operate/security.md"));
-    assert!(commands.len() > 10, "{commands:?}");
+    let mut user = admin(&home);
+    tutorial::follow(&user, "docs/operate/security.md");
+
+    let commands = ["docs/operate/security.md", "docs/reference/security.md"].map(commands).concat();
+    assert!(commands.len() > 5, "{commands:?}");
     commands.iter().for_each(|command| user.follow(command));
     user.finish();
 }
