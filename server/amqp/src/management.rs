@@ -189,13 +189,8 @@ impl Call<'_> {
     }
 
     fn parameter(&self, name: &str) -> Result<Option<String>> {
-        let mut pairs = form_urlencoded::parse(self.query.as_bytes());
-        let Some((_, value)) = pairs.find(|(key, _)| key == name) else { return Ok(None) };
-        // The library replaces invalid UTF-8, and a filter would then silently match nothing.
-        if value.contains(char::REPLACEMENT_CHARACTER) {
-            decoded(self.query)?;
-        }
-        Ok(Some(value.into_owned()))
+        let value = self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+        value.map(|value| decoded(&value.replace('+', " "))).transpose()
     }
 
     fn flag(&self, name: &str) -> Result<bool> {

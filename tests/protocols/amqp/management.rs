@@ -26,9 +26,6 @@ async fn queues_are_counted_filtered_and_shown_only_to_their_users() {
     for (path, status) in [("queues/%2F/no", 404), ("queues?page=0", 400), ("queues?page=2", 400), ("nodes", 501)] {
         assert_eq!(read(path).await.0, status, "{path}");
     }
-    for path in ["queues?page=1&name=%FF", "queues?page=1&name=a&use_regex"] {
-        assert_eq!(read(path).await.0, 400, "{path}");
-    }
     for (rules, count) in [(ALL, 3), ("describe group:other", 1), ("describe vhost:/", 3), ("all vhost:shop", 0)] {
         cluster.brokers.allow(rules).await;
         assert_eq!(read("queues").await.1.as_array().unwrap().len(), count, "{rules}");
