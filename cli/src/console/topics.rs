@@ -12,6 +12,7 @@ use std::time::Duration;
 use maud::{Markup, html};
 use tidelog_client::{Admin, OffsetSpec, TopicDescription};
 use tidelog_proto::text::DurationText;
+use tidelog_server::definitions::TopicConfigKey;
 use tokio::time::timeout;
 
 pub(super) use self::changes::{add_partitions, alter, create, delete, delete_records};
@@ -97,13 +98,13 @@ fn row(view: View<'_>, topic: &TopicDescription, replicas: &Replicas, records_a_
         count(topic.partitions.len()),
         html! { (topic.replication_factor) },
         retention(topic),
-        html! { (config(topic, "cleanup_policy").unwrap_or("–")) },
+        html! { (config(topic, TopicConfigKey::CleanupPolicy).unwrap_or("–")) },
     ]
 }
 
 /// Shows the config `retention_ms`, or a dash if the visitor may not see it.
 fn retention(topic: &TopicDescription) -> Markup {
-    html! { @match config(topic, "retention_ms").map(str::parse::<u64>) {
+    html! { @match config(topic, TopicConfigKey::RetentionMs).map(str::parse::<u64>) {
         Some(Ok(ms)) => { data value=(ms) { (DurationText(Duration::from_millis(ms))) } },
         Some(Err(_)) => "forever",
         None => "–",

@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use tidelog_client::{
     Admin, ConfigEntry, ConfigSource, Operation, PartitionDescription, Resource, TierDescription, TopicDescription,
 };
+use tidelog_server::definitions::TopicConfigKey;
 
 use super::replicas::{self, Replicas};
 use super::{Tab, changes, throughput};
@@ -107,7 +108,7 @@ fn summary(topic: &TopicDescription, replicas: &Replicas) -> Markup {
                 dd { (topic.partitions.len()) @if unled > 0 { ", " span.problem { (unled) " without a leader" } } }
             }
             div { dt { "Replicas" } dd { (topic.replication_factor) } }
-            @if let Some(policy) = config(topic, "cleanup_policy") {
+            @if let Some(policy) = config(topic, TopicConfigKey::CleanupPolicy) {
                 div { dt { "Cleanup" } dd { (policy) } }
                 @if policy.contains("delete") { div { dt { "Kept for" } dd { (super::retention(topic)) } } }
             }
