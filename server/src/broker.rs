@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tidelog_amqp::HubHandle;
 use tidelog_broker::access::gate::Requirement;
 use tidelog_broker::cluster::extra_listeners;
 use tidelog_broker::cluster::in_sync::InSyncCheck;
@@ -26,6 +27,7 @@ use tidelog_broker::partitions::table::ClusterSnapshot;
 use tidelog_broker::replicas::{Node, reach};
 use tidelog_broker::schedules::ticker;
 use tidelog_broker::security::audit_topic;
+use tidelog_broker::services::Services;
 use tidelog_grpc::dial::start_error::SecurityStartError;
 use tidelog_grpc::other_brokers::Forwarder;
 use tidelog_grpc::port;
@@ -36,18 +38,23 @@ use tidelog_link::Running;
 use tidelog_port::platform::{Platform, Port};
 use tidelog_port::tls::dialer::Dialer;
 use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses, RackError};
+use tidelog_raft::peers::Connector;
 use tidelog_tier::Store;
+use tokio::sync::watch;
+use tonic::service::Routes;
 
+use crate::alerts::rules::Watched;
 use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
 use crate::broker::local_link::LocalLink;
-use crate::broker::process::{BindError, Ended, Ports, Process};
+use crate::broker::process::{BindError, Ended, PortServices, Ports, Process};
 pub use crate::offline::recover_metadata;
 use crate::security::startup::{self, Prepared};
 use crate::security::upkeep;
 use crate::trace_exporter::Exporter;
+use crate::transport::health::Readiness;
 use crate::transport::http::Pages;
-use crate::transport::{greeting, grpc, visitors};
+use crate::transport::{greeting, grpc};
 
 /// A running broker. A single broker is a complete cluster.
 ///
@@ -55,17 +62,59 @@ use crate::transport::{greeting, grpc, visitors};
 #[derive(Debug)]
 pub struct Broker {
     process: Process,
-    kafka: KafkaServer,
-    amqp: Running,
-    web: Running,
-    mirrors: Running,
+    protocols: Protocols,
     node: Arc<Node>,
+    services: Services,
+    hub: HubHandle,
+    /// Makes the broker read its certificates and keys again.
+    reloads: watch::Sender<()>,
     address: SocketAddr,
     http_address: SocketAddr,
     web_address: Option<SocketAddr>,
     /// Exports trace spans; `None` if no trace collector is configured.
     exporter: Option<Exporter>,
     dialer: Dialer,
+}
+
+/// The parts of a broker that translate other protocols, or call the broker as its own client.
+#[derive(Debug)]
+struct Protocols {
+    kafka: KafkaServer,
+    amqp: Running,
+    web: Running,
+    mirrors: Running,
+}
+
+impl Protocols {
+    /// Starts all protocols, and returns what the ports must serve for them.
+    fn start(
+        node: &Arc<Node>,
+        shared: &Watched,
+        connector: Connector,
+        http_address: SocketAddr,
+    ) -> (Self, (Routes, watch::Sender<Readiness>), PortServices) {
+        let queues = &shared.services.queues;
+        let routes = port::routes(node, &shared.services);
+        let signpost = Box::new(move |headers: &_| greeting::pointer(headers, Some(http_address)));
+        let (web, http_api) = tidelog_web::start(node, queues, connector.clone(), routes.clone(), signpost);
+        let (amqp, routes, management) = tidelog_amqp::start(node, queues, &shared.amqp, connector.clone(), routes);
+
+        let (routes, health) = grpc::with_tools(routes);
+        let routes = routes.add_service(SecurityService::server(Arc::clone(node)));
+        let routes = routes.add_service(TrustService::server(Arc::clone(node)));
+        let topology = Arc::new(shared.amqp.clone());
+        let (mirrors, routes) =
+            tidelog_mirror::start(node, queues, Arc::clone(&shared.mirrors), topology, connector, routes);
+        let kafka = KafkaServer::start(node, Arc::clone(queues));
+
+        let served = PortServices {
+            node: Arc::downgrade(node),
+            tls: shared.tls.clone(),
+            http_api,
+            management: Some(management),
+        };
+        (Self { kafka, amqp, web, mirrors }, (routes, health), served)
+    }
 }
 
 impl Broker {
@@ -111,7 +160,7 @@ impl Broker {
             let main_port: Arc<dyn Port> = ports.grpc.into();
             ports.grpc = Box::new(Arc::clone(&main_port));
             let prepared = startup::prepare(&plane, &environment, connector, &advertised, main_port).await;
-            let Prepared { connector, dialer, first_admin, is_founder } = prepared.map_err(BrokerError::Security)?;
+            let Prepared { connector, dialer, tls, first_admin, is_founder } = prepared.map_err(BrokerError::Security)?;
             // Cannot fail: the forwarder is set only here.
             drop(plane.other_brokers.set(Forwarder::boxed(connector.clone())));
             let exporter = config.otlp_endpoint.as_ref().map(|collector| {
@@ -119,28 +168,26 @@ impl Broker {
                 drop(plane.spans.set(spans));
                 exporter
             });
+
+            let hub = HubHandle::default();
+            let services = Services::new(Arc::new(hub.clone()));
             let described = settings.described();
-            let node = Node::open(environment.clone(), connector.clone(), plane.clone(), advertised, described, is_founder);
+            let node = Node::open(environment.clone(), connector.clone(), plane.clone(), advertised, described, is_founder, services.clone());
             let node = node.await.map_err(BrokerError::Start)?;
             disk_space::check(&environment, &plane).await;
-            let routes = port::routes(&node);
-            let signpost = Box::new(move |headers: &_| greeting::pointer(headers, Some(http_address)));
-            let web = tidelog_web::start(&node, connector.clone(), routes.clone(), signpost);
-            let (amqp, routes) = tidelog_amqp::start(&node, connector.clone(), routes);
-            let (routes, health) = grpc::with_tools(routes);
-            let routes = routes.add_service(SecurityService::server(Arc::clone(&node)));
-            let routes = routes.add_service(TrustService::server(Arc::clone(&node)));
-            let (mirrors, routes) = tidelog_mirror::start(&node, connector, routes);
-            spawn_tasks(&node);
-            visitors::attach(&node);
+
+            let watched = Watched { services: services.clone(), amqp: hub.clone(), mirrors: Arc::default(), tls };
+            let (protocols, routes, served) = Protocols::start(&node, &watched, connector, http_address);
+            let reloads = watch::Sender::default();
+            spawn_tasks(&node, watched, reloads.clone());
+
             // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
-            let kafka = KafkaServer::start(&node);
             let named = std::mem::take(&mut ports.extra);
             ports.grpc = extra_ports::joined(&node, ports.grpc, ports.web.take(), named, &extra);
-            let process = Process::start(ports, (routes, health), plane, environment);
-            let broker = Self { process, kafka, amqp, web, mirrors, node, address, http_address, web_address, exporter, dialer };
+            let process = Process::start_with(ports, routes, served, plane, environment);
+            let broker = Self { process, protocols, node, services, hub, reloads, address, http_address, web_address, exporter, dialer };
             let joined = tokio::select! {
-                joined = broker.node.join_or_found(first_admin) => joined,
+                joined = broker.node.join_or_found(broker.services.clone(), first_admin) => joined,
                 () = broker.failed() => Err(broker.node.supervisor().panic().map_or(StartError::Stopped, StartError::Panic)),
             };
             if let Err(error) = joined {
@@ -205,19 +252,33 @@ impl Broker {
     /// Returns what a console in this process needs to call the cluster.
     #[must_use]
     pub fn local_link(&self) -> LocalLink {
-        let connections = Arc::clone(self.node.plane.extensions.get_or_init(Arc::default));
+        let connections = Arc::clone(&self.node.plane.connections);
         LocalLink { gate: Arc::clone(&self.node.plane.gate), dialer: self.dialer.clone(), connections }
     }
 
     /// Reads the certificates and the keys for JWTs again, without waiting for the next periodic check.
     pub fn reload(&self) {
-        upkeep::reloads(&self.node).send_replace(());
+        self.reloads.send_replace(());
     }
 
     /// Returns the broker's node: its replicas and the cluster metadata.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// Returns the state of the features, for tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn services(&self) -> &Services {
+        &self.services
+    }
+
+    /// Returns the state of the AMQP listener, for tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn amqp(&self) -> &HubHandle {
+        &self.hub
     }
 
     /// Returns the current snapshot of the partitions.
@@ -238,12 +299,13 @@ impl Broker {
     /// A partition or a port failed to close. Acknowledged records are on disk nevertheless.
     pub fn stop(self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
-            tokio::join!(self.amqp.stop(), self.web.stop(), self.mirrors.stop(), self.kafka.drain_share_sessions());
+            let Protocols { kafka, amqp, web, mirrors } = self.protocols;
+            tokio::join!(amqp.stop(), web.stop(), mirrors.stop(), kafka.drain_share_sessions());
             self.node.transfer_leadership(2).await;
-            self.kafka.wait_for_new_members().await;
+            kafka.wait_for_new_members().await;
             self.node.peers().end_streams();
             let ended = self.process.shutdown().await;
-            self.kafka.stopped().await;
+            kafka.stopped().await;
             let stopped = self.node.stop().await;
             if let Some(exporter) = self.exporter {
                 exporter.stop().await;
@@ -281,12 +343,12 @@ fn warn_if_open(node: &Node) {
     }
 }
 
-fn spawn_tasks(node: &Arc<Node>) {
+fn spawn_tasks(node: &Arc<Node>, watched: Watched, reloads: watch::Sender<()>) {
     node.plane.metrics.register_collector(AlertGauges(Arc::downgrade(node)));
-    node.spawn(upkeep::reload(Arc::clone(node)));
+    node.spawn(upkeep::reload(Arc::clone(node), watched.tls.clone(), reloads));
     spawn_once_registered(node, upkeep::follow(Arc::clone(node)));
     spawn_once_registered(node, audit_topic::run(Arc::clone(node)));
-    spawn_once_registered(node, rules::run(Arc::clone(node)));
+    spawn_once_registered(node, rules::run(Arc::clone(node), watched));
     spawn_once_registered(node, ticker::run(Arc::clone(node)));
     node.spawn(end_streams_after_panic(Arc::clone(node)));
 }

@@ -35,11 +35,9 @@ mod sweep;
 pub(crate) mod virtual_hosts;
 mod writers;
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use tidelog_broker::finding::Finding;
-use tidelog_broker::mirrors::DeletionCheck;
-use tidelog_broker::queues::managed::RegisteredManager;
 use tidelog_broker::replicas::Node;
 use tidelog_link::Home;
 use tidelog_proto::security::Name;
@@ -108,23 +106,45 @@ pub(crate) struct Hub {
     writers: Arc<FormerWriters>,
 }
 
-/// Returns the alerts of the listener.
-pub fn findings(node: &Node) -> Vec<Finding> {
-    let Some(hub) = Hub::of(node) else { return Vec::new() };
-    [hub.alerts.findings(), hub.imports.findings(), hub.unbound.findings()].concat()
+/// Leads to the hub, which starts only when the cluster first uses AMQP. It does not keep the hub alive, because the
+/// hub holds the node.
+#[derive(Clone, Debug, Default)]
+pub struct HubHandle(Arc<OnceLock<Weak<Hub>>>);
+
+impl HubHandle {
+    /// Returns the alerts of the listener.
+    pub fn findings(&self) -> Vec<Finding> {
+        let Some(hub) = self.get() else { return Vec::new() };
+        [hub.alerts.findings(), hub.imports.findings(), hub.unbound.findings()].concat()
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<Hub>> {
+        self.0.get()?.upgrade()
+    }
+
+    /// Fails if messages may wait for the bindings of a mirror's queues. Works even before the hub has started.
+    async fn check_deletion(&self, node: &Node, mirror: &Name) -> Result<()> {
+        if let Some(hub) = self.get() {
+            hub.log.catch_up().await?;
+            return check_bound(&hub.cluster.metadata(), &hub.log.topology(), mirror);
+        }
+        let state = node.metadata.state().borrow().clone();
+        ensure!(state.topic_by_name(&log::name()).is_none(), Unavailable, "the AMQP listener is starting; try again");
+        // With AMQP off, nothing could confirm the bindings.
+        if node.config.amqp { check_bound(&state, &Topology::default(), mirror) } else { Ok(()) }
+    }
 }
 
 impl Hub {
     /// Builds the parts, and starts their tasks.
-    pub(crate) async fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Arc<Self>> {
+    pub(crate) async fn start(home: Arc<Home>, metrics: Arc<Metrics>, handle: &HubHandle) -> Result<Arc<Self>> {
         let (dead, of_exclusive_queues) = mpsc::unbounded_channel();
         let hub = Arc::new(Self::new(Arc::clone(&home), metrics, dead).await?);
         let Self { cluster, live, log, declarations, native, storage, alerts, writers, .. } = &*hub;
 
-        let extensions = &cluster.node().plane.extensions;
-        extensions.get_or_init(|| Arc::downgrade(&hub));
-        let weak = Arc::downgrade(storage);
-        extensions.get_or_init(|| RegisteredManager(weak));
+        handle.0.get_or_init(|| Arc::downgrade(&hub));
+        let manager = Arc::downgrade(storage);
+        cluster.node().queue_manager.get_or_init(|| manager);
         storage.offer_history();
 
         let sweeper = Sweeper::new(cluster, live, log, declarations, storage, &hub.deleter, &hub.consumers);
@@ -145,10 +165,6 @@ impl Hub {
         home.spawn(Arc::clone(writers).run());
         home.watch_brokers();
         Ok(hub)
-    }
-
-    fn of(node: &Node) -> Option<Arc<Self>> {
-        node.plane.extensions.get::<Weak<Self>>()?.upgrade()
     }
 
     async fn new(home: Arc<Home>, metrics: Arc<Metrics>, dead: mpsc::UnboundedSender<Dead>) -> Result<Self> {
@@ -206,29 +222,4 @@ impl Hub {
             writers,
         })
     }
-}
-
-/// Lets the deletion of a mirror ask this listener first, even before it has had a client.
-pub(crate) fn guard_mirrors(node: &Arc<Node>) {
-    let weak = Arc::downgrade(node);
-    node.plane.extensions.get_or_init(|| {
-        DeletionCheck(Box::new(move |mirror| {
-            let node = weak.upgrade();
-            Box::pin(async move {
-                let Some(node) = node else { return Ok(()) };
-                check_deletion(&node, &mirror).await.map_err(|fault| fault.reason().to_owned())
-            })
-        }))
-    });
-}
-
-async fn check_deletion(node: &Node, mirror: &Name) -> Result<()> {
-    if let Some(hub) = Hub::of(node) {
-        hub.log.catch_up().await?;
-        return check_bound(&hub.cluster.metadata(), &hub.log.topology(), mirror);
-    }
-    let state = node.metadata.state().borrow().clone();
-    ensure!(state.topic_by_name(&log::name()).is_none(), Unavailable, "the AMQP listener is starting; try again");
-    // With AMQP off, nothing could confirm the bindings.
-    if node.config.amqp { check_bound(&state, &Topology::default(), mirror) } else { Ok(()) }
 }

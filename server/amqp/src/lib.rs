@@ -40,6 +40,6 @@ mod tests;
 mod topology;
 pub mod wire;
 
-pub use hub::findings;
-pub use server::api::manage;
+pub use hub::HubHandle;
+pub use server::api::{ManagementApi, manage};
 pub use server::start;

@@ -6,10 +6,10 @@ mod relay;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use tidelog_broker::amqp_topology::RegisteredTopology;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
+use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tidelog_link::{Home, Running};
 use tidelog_proto::api::peer::amqp_server;
@@ -17,9 +17,10 @@ use tidelog_raft::peers::Connector;
 use tokio::sync::mpsc;
 use tonic::service::Routes;
 
+use self::api::ManagementApi;
 use self::relay::RelayService;
 use crate::connection;
-use crate::hub::{Hub, guard_mirrors, log, saved};
+use crate::hub::{Hub, HubHandle, log};
 use crate::metrics::Metrics;
 
 enum Accepted {
@@ -32,34 +33,32 @@ struct AmqpListener {
     /// `None` if the config `amqp` is off. The limits of connections bound the channel.
     server: Option<mpsc::UnboundedSender<Accepted>>,
     refused: Attempts,
-    /// Leads to the hub, once it has started.
-    relay: RelayService,
+    hub: HubHandle,
 }
 
 /// Starts the listener, which calls `services` as the broker's own client. Returns them with its service for peers.
-pub fn start(node: &Arc<Node>, connector: Connector, services: Routes) -> (Running, Routes) {
+pub fn start(
+    node: &Arc<Node>,
+    queues: &Arc<QueueTasks>,
+    hub: &HubHandle,
+    connector: Connector,
+    services: Routes,
+) -> (Running, Routes, ManagementApi) {
     let (sender, accepted) = mpsc::unbounded_channel();
-    let relay = RelayService::default();
-    node.plane.extensions.get_or_init(|| api::Api::new(sender.clone()));
-    node.plane.extensions.get_or_init(|| RegisteredTopology(&saved::Saved));
-    guard_mirrors(node);
+    let management = ManagementApi::new(sender.clone());
     let server = node.config.amqp.then_some(sender);
-    node.plane.listeners.register(Arc::new(AmqpListener {
-        server,
-        refused: Attempts::default(),
-        relay: relay.clone(),
-    }));
+    node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default(), hub: hub.clone() }));
     let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
-    let (home, running) = Home::new(node, connector, services.clone());
-    home.spawn(serve(Arc::clone(&home), metrics, relay.clone(), accepted));
-    let relay = amqp_server::AmqpServer::new(relay).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    (running, services.add_service(relay))
+    let (home, running) = Home::new(node, queues, connector, services.clone());
+    home.spawn(serve(Arc::clone(&home), metrics, hub.clone(), accepted));
+    let relay = amqp_server::AmqpServer::new(RelayService(hub.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    (running, services.add_service(relay), management)
 }
 
 async fn serve(
     home: Arc<Home>,
     metrics: Arc<Metrics>,
-    relay: RelayService,
+    handle: HubHandle,
     mut accepted: mpsc::UnboundedReceiver<Accepted>,
 ) {
     home.node.joined().await;
@@ -69,11 +68,10 @@ async fn serve(
         Some(first) = accepted.recv() => Some(first),
         () = log::created(&home.node) => None,
     };
-    let hub = match Hub::start(home, metrics).await {
+    let hub = match Hub::start(home, metrics, &handle).await {
         Ok(hub) => hub,
         Err(fault) => return tracing::error!(error = fault.text, "failed to start the AMQP listener"),
     };
-    relay.0.get_or_init(|| Arc::downgrade(&hub));
     while let Some(client) = if next.is_some() { next.take() } else { accepted.recv().await } {
         let home = hub.cluster.home();
         let hub = Arc::clone(&hub);
@@ -92,7 +90,7 @@ impl Listener for AmqpListener {
     }
 
     fn rules_warning(&self) -> Option<String> {
-        self.relay.0.get()?.upgrade()?.virtual_hosts.overlapping_rule()
+        self.hub.get()?.virtual_hosts.overlapping_rule()
     }
 
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {

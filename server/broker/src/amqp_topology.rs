@@ -1,4 +1,4 @@
-//! What restores and standbys need from the AMQP listener, which alone knows the records of `__amqp`.
+//! What restores and mirrors need from the AMQP listener, which alone knows the records of `__amqp`.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{Offset, TopicId};
+use tidelog_proto::security::Name;
 use tidelog_raft::metadata::Queue;
 use tidelog_raft::queues::QueueNumber;
 
 use crate::queues::holds;
 use crate::replicas::Node;
-use crate::replicas::append::unavailable;
 
 /// Saves and imports exchanges, queues, bindings, policies and virtual hosts.
 pub trait AmqpTopology: Send + Sync {
@@ -22,11 +22,11 @@ pub trait AmqpTopology: Send + Sync {
     fn stored_queues(&self, latest: &LatestRecords) -> Vec<StoredQueue>;
 
     /// Writes saved entries to this cluster. It can be repeated.
-    fn import<'a>(&self, node: &'a Node, import: Import) -> BoxFuture<'a, Result<Imported, v1::Error>>;
-}
+    fn import<'a>(&'a self, node: &'a Node, import: Import) -> BoxFuture<'a, Result<Imported, v1::Error>>;
 
-/// The extension in which the listener registers itself.
-pub struct RegisteredTopology(pub &'static dyn AmqpTopology);
+    /// Says why a mirror must not be deleted yet, as while messages wait for the bindings of its queues.
+    fn check_mirror_deletion<'a>(&'a self, node: &'a Node, mirror: &'a Name) -> BoxFuture<'a, Result<(), String>>;
+}
 
 /// The latest record of each key of `__amqp`.
 #[derive(Clone, Debug, Default)]
@@ -77,11 +77,6 @@ pub struct Imported {
     pub count: usize,
     /// The queues that were left out with their bindings, because no queue continues them.
     pub lost_queues: Vec<String>,
-}
-
-pub fn topology(node: &Node) -> Result<&'static dyn AmqpTopology, v1::Error> {
-    let registered = node.plane.extensions.get::<RegisteredTopology>();
-    Ok(registered.ok_or_else(|| unavailable("the AMQP listener is starting"))?.0)
 }
 
 /// Checks whether exchanges may route to a queue. One whose topic AMQP has created holds its messages without a limit.

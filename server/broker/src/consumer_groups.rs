@@ -112,7 +112,7 @@ pub(crate) struct Coordination {
 pub(crate) struct ConsumerGroups;
 
 impl Feature for ConsumerGroups {
-    fn maintain<'a>(&self, node: &'a Node) -> Option<BoxFuture<'a, ()>> {
+    fn maintain<'a>(&'a self, node: &'a Node) -> Option<BoxFuture<'a, ()>> {
         Some(Box::pin(async {
             coordinator_topic::grow(node).await;
             deleted_topics::delete_offsets(node).await;

@@ -1,29 +1,34 @@
 //! The state shared by all calls that produce and fetch records.
 
+pub(crate) mod disk_reserve;
+
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_raft::ClusterClock;
 use tidelog_raft::metadata::ClusterVersion;
 use tokio::sync::{Semaphore, watch};
 
+use self::disk_reserve::DiskReserve;
 use crate::access::gate::Gate;
 use crate::blocking_pool::BlockingPool;
 use crate::cold::ColdReader;
 use crate::config::BrokerConfig;
-use crate::connections::Listeners;
 use crate::connections::called_addresses::CalledAddresses;
+use crate::connections::directory::Directory;
 use crate::connections::in_flight::InFlightBudget;
 use crate::connections::places;
 use crate::connections::socket::Socket;
-use crate::extensions::Extensions;
+use crate::connections::{LastRefusal, Listeners};
 use crate::metrics::Metrics;
 use crate::open_files;
 use crate::partitions::table::PartitionTable;
+use crate::partitions::write_ids::Total;
 use crate::remote::{Coordinators, OtherBrokers};
 use crate::trace::SpanQueue;
 
@@ -77,8 +82,13 @@ pub struct DataPlane {
     pub listeners: Listeners,
     /// Set when the data directory is open, and only with the config `dev`.
     pub called_addresses: OnceLock<CalledAddresses>,
-    /// The state of features.
-    pub extensions: Extensions,
+    /// The open connections of the main port.
+    pub connections: Arc<Directory>,
+    pub last_refusal: LastRefusal,
+    /// What dead letters have taken of the reserve while the disk is full.
+    pub(crate) disk_reserve: Mutex<DiskReserve>,
+    /// The number of idempotency keys that all partitions remember.
+    pub(crate) write_id_total: Total,
     /// Set when the broker has joined its cluster.
     pub(crate) coordinators: OnceLock<Box<dyn Coordinators>>,
     /// Set when the data directory is open.
@@ -112,7 +122,10 @@ impl DataPlane {
             other_brokers: OnceLock::new(),
             listeners: Listeners::default(),
             called_addresses: OnceLock::new(),
-            extensions: Extensions::default(),
+            connections: Arc::default(),
+            last_refusal: LastRefusal::default(),
+            disk_reserve: Mutex::default(),
+            write_id_total: Total::default(),
             coordinators: OnceLock::new(),
             clock: OnceLock::new(),
             cluster_version: AtomicU32::new(0),

@@ -14,15 +14,18 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::ids::{BrokerId, TopicId};
 
+use crate::consumer_groups::group_lags::SharedLags;
 use crate::consumer_groups::lag::{group_count, unknown_count};
 use crate::gauges::queues::QueueMetrics;
 use crate::metrics::{Label, Metrics, NAMES_MAX, OTHER_TOPICS};
 use crate::replicas::Node;
 use crate::replicas::status::{self, Status};
+use crate::services::Services;
+use crate::transactions::TransactionService;
 use crate::transactions::monitor::Summary;
 
 /// Registers the metrics of a node.
-pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
+pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>, services: &Services) {
     let (storage, replication) = (node.host.storage_metrics(), node.peers().metrics());
     metrics.register("storage_written_bytes", "Bytes written to logs", storage.written_bytes.clone());
     let journaled = "Bytes of small appends that were also written to the append journal, with its headers";
@@ -44,16 +47,26 @@ pub(crate) fn register(metrics: &Metrics, node: &Arc<Node>) {
     metrics.register("replicas_stopped", stopped, replication.replicas_stopped.clone());
     let won = "Elections won by replicas on this broker";
     metrics.register("elections_won", won, replication.elections.won.clone());
-    metrics.register_collector(Gauges(Arc::downgrade(node)));
-    metrics.register_collector(QueueMetrics(Arc::downgrade(node)));
+    metrics.register_collector(Gauges {
+        node: Arc::downgrade(node),
+        lags: Arc::clone(&services.lags),
+        transactions: Arc::downgrade(&services.transactions),
+    });
+    metrics.register_collector(QueueMetrics(Arc::downgrade(&services.queues)));
 }
 
+/// It holds nothing that keeps a log open, because the metrics outlive the node.
 #[derive(Debug)]
-struct Gauges(Weak<Node>);
+struct Gauges {
+    node: Weak<Node>,
+    lags: Arc<SharedLags>,
+    transactions: Weak<TransactionService>,
+}
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Some(node) = self.0.upgrade() else { return Ok(()) };
+        let Some(node) = self.node.upgrade() else { return Ok(()) };
+        let Some(transactions) = self.transactions.upgrade() else { return Ok(()) };
         let Replicas { by_role, under_replicated, offline, entries_behind, log_bytes } = Replicas::summarize(&node);
         gauges(&mut encoder, "partitions", "Replicas on this broker, by role", by_role)?;
         let behind = "Partitions led by this broker that are under-replicated";
@@ -66,7 +79,7 @@ impl Collector for Gauges {
         let cached = "Memory that holds the newest entries of all partitions";
         gauge(&mut encoder, "tail_cache_bytes", cached, node.host.tail_cache_bytes())?;
         storage_gauges(&node, &mut encoder)?;
-        transaction_gauges(&node, &mut encoder)?;
+        transaction_gauges(&node, &transactions, &mut encoder)?;
         let is_led = u64::from(node.metadata.health().is_led);
         let told = "1 if this broker reaches the leader of the cluster metadata, otherwise 0. While it is 0, this \
                     broker cannot create or change topics";
@@ -74,7 +87,7 @@ impl Collector for Gauges {
 
         // The number of labels is limited, so only the groups with the largest lag are reported.
         let (mut lags, age) = {
-            let all = node.lags();
+            let all = self.lags.lock();
             let known = all.known().map(|(group_id, lag)| (group_id.clone(), *lag));
             (known.collect::<Vec<_>>(), all.age())
         };
@@ -91,7 +104,7 @@ impl Collector for Gauges {
         gauge(&mut encoder, "groups_lag_age_seconds", measured, age.as_secs())?;
         let silent = "Consumer groups whose lag is not measured yet, or unknown because a partition did not report its \
                       offsets";
-        gauge(&mut encoder, "groups_lag_unknown", silent, unknown_count(&node) as u64)?;
+        gauge(&mut encoder, "groups_lag_unknown", silent, unknown_count(&node, &self.lags) as u64)?;
         gauges(&mut encoder, "group_lag_records", "Records that a consumer group has not committed yet", records)?;
         gauges(
             &mut encoder,
@@ -116,8 +129,8 @@ fn storage_gauges(node: &Node, encoder: &mut DescriptorEncoder<'_>) -> fmt::Resu
     gauge(encoder, "producer_states", states, producers as u64)
 }
 
-fn transaction_gauges(node: &Node, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let Summary { open, oldest, orphaned, ranges } = Summary::of(node);
+fn transaction_gauges(node: &Node, service: &TransactionService, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let Summary { open, oldest, orphaned, ranges } = Summary::of(node, service);
     gauge(
         encoder,
         "transactions_open",

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! lifecycle, gauges, metadata_calls      start and stop; what concerns all features
+//! services                               the state of all features, which the broker passes to its users
 //! mirrors                                what a mirror changes in this cluster
 //! admin, security, schedules             the calls of administrators; tasks at fixed times
 //! tier, restore                          uploads to the object store, and restores from it
@@ -36,7 +37,6 @@ pub mod config;
 pub mod connections;
 pub mod consumer_groups;
 pub mod data_plane;
-mod extensions;
 pub mod fetch;
 pub mod finding;
 pub mod gauges;
@@ -50,6 +50,7 @@ pub mod participation;
 pub mod partitions;
 pub mod platform;
 pub mod produce;
+pub mod queue_manager;
 pub mod queues;
 pub mod remote;
 pub mod removal;
@@ -58,6 +59,7 @@ pub mod reply_error;
 pub mod restore;
 pub mod schedules;
 pub mod security;
+pub mod services;
 #[cfg(test)]
 mod testing;
 pub mod tier;

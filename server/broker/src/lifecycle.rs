@@ -26,10 +26,12 @@ use crate::lifecycle::find_cluster::{JOIN_RETRY, find_cluster, look_for_others};
 use crate::lifecycle::start_error::StartError;
 use crate::mirrors::MirrorHolds;
 use crate::queues::retention::QueueHolds;
+use crate::replicas::feature::Feature;
 use crate::replicas::{
     Node, clock_skew, defaults, directory_marks, findings, health, maintenance, metadata_voters, preferred_leaders,
     reconcile, routing, scrub,
 };
+use crate::services::Services;
 use crate::tier::grace::GraceHolds;
 use crate::tier::tail::UploadHolds;
 use crate::transactions::{self, TransactionCoordinators};
@@ -40,7 +42,7 @@ const JOIN_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Opens the data directory and the metadata group. The caller must then start the gRPC port: other brokers have to
-    /// reach this one at `address`, or [`Node::join`] may wait forever. `described` lists the broker's configs in the
+    /// reach this one at `address`, or [`Node::join_or_found`] may wait forever. `described` lists the broker's configs in the
     /// form that the admin API returns. With `is_founder`, the broker creates a cluster, whatever `join` names.
     ///
     /// # Errors
@@ -52,6 +54,7 @@ impl Node {
         address: Address,
         described: Vec<v1::Config>,
         is_founder: bool,
+        services: Services,
     ) -> BoxFuture<'static, Result<Arc<Self>, StartError>> {
         Box::pin(async move {
             let (config, broker_id) = (Arc::clone(&plane.config), plane.config.node_id);
@@ -75,18 +78,11 @@ impl Node {
                 });
             }
             let metadata = host.open_metadata().await.map_err(|error| StartError::of_host(broker_id, error))?;
-            let node = Arc::new(Self::new(
-                plane,
-                address,
-                described,
-                host,
-                metadata,
-                &[&ConsumerGroups, &QueueHolds, &TransactionCoordinators, &UploadHolds, &GraceHolds, &MirrorHolds],
-            ));
+            let node = Arc::new(Self::new(plane, address, described, host, metadata, features(&services)));
             if node.config.dev {
                 node.plane.called_addresses.get_or_init(|| CalledAddresses::new(broker_id, node.metadata.state()));
             }
-            cluster::register(&node.plane.metrics, &node);
+            cluster::register(&node.plane.metrics, &node, &services);
             if let Some(warning) = findings::missing_journal(&node) {
                 tracing::error!("{warning}");
             }
@@ -94,17 +90,14 @@ impl Node {
         })
     }
 
-    /// Registers the broker with its cluster, without a timeout, and opens its partitions.
+    /// Registers the broker with its cluster, without a timeout, and opens its partitions. With `first_admin`, the broker
+    /// creates a cluster that requires logins.
     ///
     /// # Errors
     /// The cluster rejects the broker.
-    pub async fn join(self: &Arc<Self>) -> Result<(), StartError> {
-        self.join_or_found(None).await
-    }
-
-    /// Like [`Node::join`]. With `first_admin`, the broker creates a cluster that requires logins.
     pub fn join_or_found(
         self: &Arc<Self>,
+        services: Services,
         first_admin: Option<Vec<Verifier>>,
     ) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
@@ -129,18 +122,20 @@ impl Node {
             self.tasks.lock().push(self.supervisor().spawn(reconcile::run(Arc::clone(self))));
             // The queue supervisor is not cancelled at shutdown either: it must first wait for the queue tasks that it has
             // started.
-            self.tasks.lock().push(self.supervisor().spawn(queues::supervisor::run(Arc::clone(self))));
+            self.tasks
+                .lock()
+                .push(self.supervisor().spawn(queues::supervisor::run(Arc::clone(self), Arc::clone(&services.queues))));
             self.spawn(routing::run(Arc::clone(self)));
             self.spawn(health::report(Arc::clone(self)));
             self.spawn(maintenance::run(Arc::clone(self)));
             self.spawn(maintenance::watch_disk(Arc::clone(self)));
             self.spawn(scrub::run(Arc::clone(self)));
             self.spawn(preferred_leaders::run(Arc::clone(self)));
-            self.spawn(healing::run(Arc::clone(self)));
-            self.spawn(lag::run(Arc::clone(self)));
-            self.spawn(transactions::run(Arc::clone(self)));
-            self.spawn(crate::tier::run(Arc::clone(self)));
-            self.spawn(crate::restore::save::run(Arc::clone(self)));
+            self.spawn(healing::run(Arc::clone(self), Arc::clone(&services.healing)));
+            self.spawn(lag::run(Arc::clone(self), Arc::clone(&services.lags)));
+            self.spawn(transactions::run(Arc::clone(self), Arc::clone(&services.transactions)));
+            self.spawn(crate::tier::run(Arc::clone(self), Arc::clone(&services.restores)));
+            self.spawn(crate::restore::save::run(Arc::clone(self), Arc::clone(&services.restores)));
             crate::tier::store_id::await_report(self).await;
             // Answer requests after a bounded time, for the partitions that are open by then. But return, which makes the
             // broker ready, only when all replicas are open, however long that takes.
@@ -254,4 +249,16 @@ impl Node {
             stopped.map_err(StartError::Host)
         })
     }
+}
+
+/// Returns the features that take part in the life of replicas.
+fn features(services: &Services) -> Vec<Box<dyn Feature>> {
+    vec![
+        Box::new(ConsumerGroups),
+        Box::new(QueueHolds(Arc::clone(&services.queues))),
+        Box::new(TransactionCoordinators(Arc::clone(&services.transactions))),
+        Box::new(UploadHolds),
+        Box::new(GraceHolds),
+        Box::new(MirrorHolds),
+    ]
 }

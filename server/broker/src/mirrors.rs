@@ -13,7 +13,6 @@ use futures_util::future::{BoxFuture, ready};
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::ids::{BrokerId, Offset};
-use tidelog_proto::security::Name;
 use tidelog_raft::metadata::MetadataState;
 use tidelog_raft::{Group, Hold, ReplicatedLog as _, RunningTime};
 use tokio::time::timeout;
@@ -27,18 +26,13 @@ use crate::replicas::feature::Feature;
 const QUERIES_MAX: usize = 500;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Says why a mirror must not be deleted yet. A protocol stores it as an extension.
-pub struct DeletionCheck(pub Box<dyn Fn(Name) -> Verdict + Send + Sync>);
-
-type Verdict = BoxFuture<'static, Result<(), String>>;
-
 /// Keeps retention from topics that follow their source. Resting queues hold their records as running ones do.
 #[derive(Debug)]
 pub(crate) struct MirrorHolds;
 
 impl Feature for MirrorHolds {
     fn hold<'a>(
-        &self,
+        &'a self,
         node: &'a Node,
         group: &'a Group,
         _: &'a LogConfig,

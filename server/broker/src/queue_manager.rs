@@ -1,10 +1,6 @@
 //! What a protocol that creates queues for its clients tells the core about them.
 
-use std::sync::{Arc, Weak};
-
 use tidelog_raft::metadata::Queue;
-
-use crate::replicas::Node;
 
 /// A protocol whose clients define queues.
 pub trait QueueManager: Send + Sync {
@@ -15,16 +11,9 @@ pub trait QueueManager: Send + Sync {
     fn management(&self, queue: &Queue) -> Option<Management>;
 }
 
-/// The extension in which a protocol registers itself.
-pub struct RegisteredManager(pub Weak<dyn QueueManager>);
-
 #[derive(Clone, Copy, Debug)]
 pub struct Management {
     pub protocol: &'static str,
     /// Whether the protocol has created the topic for the queue.
     pub owns_topic: bool,
-}
-
-pub(crate) fn manager(node: &Node) -> Option<Arc<dyn QueueManager>> {
-    node.plane.extensions.get::<RegisteredManager>()?.0.upgrade()
 }

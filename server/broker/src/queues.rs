@@ -9,7 +9,6 @@
 //! - `record`, `reader`, `sightings`, `history`: records, failures and results, as read from the log
 //! - `budget`, `retention`, `overdue`: the limits of memory, and of how long records are held
 //! - `owner`, `holds`: the permissions with which a queue writes dead letters and holds records
-//! - `managed`: the queues that the clients of a protocol define
 //! - `starts`: where unused queues begin after a forced recovery
 //! - `transactions`: passes the end of a transaction to the queues whose records it has accepted
 //! - `monitor`: collects reports for metrics and alerts
@@ -22,7 +21,6 @@ mod commands;
 mod dispatcher;
 mod history;
 pub mod holds;
-pub mod managed;
 mod members;
 mod monitor;
 mod overdue;
@@ -38,6 +36,6 @@ mod task;
 mod transactions;
 
 pub(crate) use commands::Report;
-pub use commands::SpareHistory;
+pub use commands::{QueueTasks, SpareHistory};
 pub(crate) use task::supervisor;
 pub(crate) use transactions::end_transaction;

@@ -45,6 +45,7 @@ mod old_replicas;
 pub(crate) mod open_partition;
 pub(crate) mod preferred_leaders;
 pub(crate) mod producer_ids;
+mod queue_index;
 pub mod reach;
 mod rebuild;
 pub(crate) mod reconcile;

@@ -1,5 +1,6 @@
 //! Saves the state of the cluster in the object store, and restores topics and clusters from there.
 //!
+//! - `service`: the state that the task and the calls share
 //! - `save`: the task that saves metadata, offsets and AMQP's topology
 //! - `saved`: the objects that hold them
 //! - `source`: a saved cluster and its topics
@@ -28,6 +29,7 @@ mod ownership;
 mod report;
 pub mod save;
 mod saved;
+mod service;
 mod settings;
 mod source;
 pub mod steps;
@@ -35,6 +37,9 @@ mod topics;
 pub mod verify;
 
 use std::time::Duration;
+
+pub(crate) use self::lease::LeaseHolder;
+pub use self::service::RestoreService;
 
 /// A call starts no further work after this time, and returns a cursor instead.
 const STEP_TIME: Duration = Duration::from_secs(2);

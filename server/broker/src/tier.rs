@@ -27,12 +27,13 @@ pub(crate) mod tail;
 use std::sync::Arc;
 
 use crate::replicas::Node;
+use crate::restore::RestoreService;
 
 /// Runs all work of tiered storage. None of it waits for another, because the store may hang.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>, restores: Arc<RestoreService>) {
     let writers = async {
         node.plane.cold.bucket.writable().await;
-        tokio::join!(rounds::run(&node), purge::run(&node));
+        tokio::join!(rounds::run(&node, restores.lease()), purge::run(&node, restores.lease()));
     };
     tokio::join!(store_id::run(&node), writers, tail::run(&node), grace::run(&node), monitor::run(&node));
 }

@@ -14,6 +14,7 @@ pub mod outcome;
 pub mod participants;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,22 +33,31 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 pub use self::coordinator::Transactions;
+use self::monitor::Monitor;
 use self::outcome::Delivery;
 use crate::consumer_groups::{Groups, coordinate_error};
 use crate::participation::{self, Joining, Transaction};
+use crate::queues::QueueTasks;
 use crate::replicas::Node;
 use crate::replicas::feature::{Attachment, Feature};
 
 /// The interval between two checks for timeouts, and for outcomes that an earlier leader has not delivered.
 const TICK: Duration = Duration::from_millis(500);
 
+/// What the coordinators and participants on one broker share.
+pub struct TransactionService {
+    deliveries: Arc<Deliveries>,
+    monitor: Mutex<Monitor>,
+    queues: Arc<QueueTasks>,
+}
+
 /// Attaches a coordinator of transactions to each partition of `__coordinator`.
 #[derive(Debug)]
-pub(crate) struct TransactionCoordinators;
+pub(crate) struct TransactionCoordinators(pub(crate) Arc<TransactionService>);
 
 impl Feature for TransactionCoordinators {
     fn attach(&self, _: &Node, group: &Group) -> Option<Attachment> {
-        Some(Box::new(Arc::new(Transactions::new(group.coordinator()?.clone()))))
+        Some(Box::new(Arc::new(Transactions::new(group.coordinator()?.clone(), Arc::downgrade(&self.0.deliveries)))))
     }
 }
 
@@ -58,9 +68,16 @@ struct Deliveries {
     wake: Notify,
 }
 
-impl Deliveries {
-    fn of(node: &Node) -> &Self {
-        node.plane.extensions.get_or_init(Self::default)
+impl TransactionService {
+    /// Creates the service. It ends the accepts of transactions in `queues`.
+    pub fn new(queues: Arc<QueueTasks>) -> Self {
+        Self { deliveries: Arc::default(), monitor: Mutex::default(), queues }
+    }
+}
+
+impl fmt::Debug for TransactionService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TransactionService").finish_non_exhaustive()
     }
 }
 
@@ -94,12 +111,13 @@ pub async fn stage_offsets(
 }
 
 /// Delivers outcomes, aborts transactions that time out, and watches the partitions that this broker leads.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>, service: Arc<TransactionService>) {
     node.plane.coordinators.get_or_init(|| Box::new(participants::OfCluster(Arc::downgrade(&node))));
     let deliver = async {
-        let (deliveries, mut running) = (Deliveries::of(&node), FuturesUnordered::new());
+        let deliveries = &service.deliveries;
+        let mut running = FuturesUnordered::new();
         loop {
-            running.extend(deliveries.waiting.lock().drain(..).map(|delivery| delivery.run(&node)));
+            running.extend(deliveries.waiting.lock().drain(..).map(|delivery| delivery.run(&node, &service)));
             tokio::select! {
                 () = deliveries.wake.notified() => {}
                 Some(()) = running.next() => {}
@@ -112,7 +130,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             join_all(led(&node).iter().map(|transactions| transactions.keep_up(&node))).await;
         }
     };
-    tokio::join!(deliver, keep_up, monitor::run(&node));
+    tokio::join!(deliver, keep_up, monitor::run(&node, &service));
 }
 
 /// Returns the coordinators that this broker leads.

@@ -14,6 +14,7 @@ use http::{Request, Response};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_port::listener::{connections, places};
 use tidelog_port::platform::Port;
+use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_proto::api::peer;
 use tidelog_proto::api::peer::peer_client::PeerClient;
 use tidelog_raft::metadata::Address;
@@ -59,6 +60,7 @@ type Answer = (Address, Result<peer::DescribeResponse, String>);
 pub async fn decide(
     port: Arc<dyn Port>,
     plane: &Arc<DataPlane>,
+    tls: Option<Arc<Acceptor>>,
     connector: &Connector,
     me: &Address,
     requires_logins: bool,
@@ -76,7 +78,7 @@ pub async fn decide(
     join.retain(|address| address != me);
     tokio::select! {
         role = ask_until_decided(connector, &join, &own) => role,
-        never = serve(port, plane, Arc::downgrade(&own)) => match never {},
+        never = serve(port, plane, tls, Arc::downgrade(&own)) => match never {},
     }
 }
 
@@ -150,8 +152,13 @@ fn judge(own: &peer::DescribeResponse, answers: &[Answer]) -> Result<Role, Strin
 
 /// Serves the port until the future is dropped. A connection can outlive that, so it holds the description weakly: a
 /// broker that has decided must never say that it is new.
-async fn serve(port: Arc<dyn Port>, plane: &Arc<DataPlane>, own: Weak<peer::DescribeResponse>) -> Infallible {
-    let incoming = connections(Box::new(port), Arc::clone(plane), places(plane));
+async fn serve(
+    port: Arc<dyn Port>,
+    plane: &Arc<DataPlane>,
+    tls: Option<Arc<Acceptor>>,
+    own: Weak<peer::DescribeResponse>,
+) -> Infallible {
+    let incoming = connections(Box::new(port), Arc::clone(plane), places(plane), tls);
     let service = service_fn(move |request| respond(request, Weak::clone(&own)));
     if let Err(error) = Server::builder().serve_with_incoming_shutdown(service, incoming, pending()).await {
         tracing::error!(%error, "failed to serve the other new brokers");

@@ -11,10 +11,12 @@ use http::{Request, Response};
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::replicas::Node;
-use tidelog_port::http_api::{HEADER_BYTES_MAX, WithHttpApi};
+use tidelog_broker::services::Services;
+use tidelog_port::http_api::{HEADER_BYTES_MAX, HttpApi, WithHttpApi};
 use tidelog_port::listener::peer_connection::{confine, is_peer};
 use tidelog_port::listener::{Connection, connections, places};
 use tidelog_port::platform::Port;
+use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_proto::api::grpc::raw_body;
 use tidelog_proto::api::peer::participation_server::ParticipationServer;
 use tidelog_proto::api::v1::broker_server::{Broker, BrokerServer};
@@ -54,16 +56,18 @@ const LOCAL_RESETS_MAX: usize = 1024;
 const DEADLINE_MARGIN: Duration = Duration::from_secs(5);
 
 /// Returns the routes of all services but `Security` and `Trust`, which the broker's own client must not reach.
-pub fn routes(node: &Arc<Node>) -> Routes {
-    let groups = GroupsServer::new(GroupsService(Arc::clone(node)));
-    let queues = QueuesServer::new(QueuesService { node: Arc::clone(node) });
-    let transactions = TransactionsServer::new(TransactionsService(Arc::clone(node)));
+pub fn routes(node: &Arc<Node>, services: &Services) -> Routes {
+    let groups = GroupsServer::new(GroupsService { node: Arc::clone(node), lags: Arc::clone(&services.lags) });
+    let queues = QueuesServer::new(QueuesService { node: Arc::clone(node), tasks: Arc::clone(&services.queues) });
+    let transactions = TransactionsService { node: Arc::clone(node), shared: Arc::clone(&services.transactions) };
+    let participation = ParticipationServer::new(transactions.clone());
+    let transactions = TransactionsServer::new(transactions);
     broker_routes(BrokerService::new(Arc::clone(&node.plane), Arc::clone(node) as _))
         .add_service(groups.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(queues.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(transactions.max_decoding_message_size(MESSAGE_BYTES_MAX))
-        .add_service(AdminService::new(Arc::clone(node)).into_server())
-        .add_service(ParticipationServer::new(TransactionsService(Arc::clone(node))))
+        .add_service(AdminService::sharing(Arc::clone(node), Arc::clone(&services.restores)).into_server())
+        .add_service(participation)
         .add_service(MapRequestLayer::new(raw_body::detach).named_layer(node.peers().service().into_server()))
 }
 
@@ -82,12 +86,14 @@ pub async fn serve(
     port: Box<dyn Port>,
     routes: Routes,
     plane: Arc<DataPlane>,
+    tls: Option<Arc<Acceptor>>,
+    http_api: Option<HttpApi>,
     stop: oneshot::Receiver<()>,
 ) -> Result<(), tonic::transport::Error> {
     // The window is a setting of the server, so connections of brokers are handed to a second one.
     let (to_peers, mut of_peers) = mpsc::unbounded_channel();
     let places = places(&plane);
-    let of_clients = connections(port, Arc::clone(&plane), Arc::clone(&places)).filter_map(move |connection| {
+    let of_clients = connections(port, Arc::clone(&plane), Arc::clone(&places), tls).filter_map(move |connection| {
         ready(match connection {
             // The connection limits bound the channel. Sending fails only while the broker stops.
             Ok(connection) if is_peer(&connection.head) => {
@@ -99,8 +105,9 @@ pub async fn serve(
     });
     let of_peers = stream::poll_fn(move |context| of_peers.poll_recv(context));
     let (routes, stopping) = (routes.prepare(), watch::Sender::new(()));
-    let clients = serve_connections(of_clients.boxed(), false, routes.clone(), &plane, stopping.subscribe());
-    let peers = serve_connections(of_peers.boxed(), true, routes, &plane, stopping.subscribe());
+    let clients =
+        serve_connections(of_clients.boxed(), false, routes.clone(), http_api.clone(), &plane, stopping.subscribe());
+    let peers = serve_connections(of_peers.boxed(), true, routes, http_api, &plane, stopping.subscribe());
     let mut servers = pin!(try_join(clients, peers));
     tokio::select! {
         served = &mut servers => return served.map(drop),
@@ -120,12 +127,13 @@ async fn serve_connections(
     incoming: BoxStream<'static, io::Result<Connection>>,
     are_peers: bool,
     routes: Routes,
+    http_api: Option<HttpApi>,
     plane: &Arc<DataPlane>,
     mut stopping: watch::Receiver<()>,
 ) -> Result<(), tonic::transport::Error> {
     let config = Arc::clone(&plane.config);
     let window = |configured: Option<u32>| configured.max(are_peers.then_some(PEER_WINDOW_BYTES));
-    let (counting, extended) = (Arc::clone(plane), Arc::clone(plane));
+    let counting = Arc::clone(plane);
     let count = move |answer: Response<Body>| {
         count_failure(&counting.metrics, answer.headers());
         answer
@@ -145,7 +153,7 @@ async fn serve_connections(
         .http2_max_local_error_reset_streams(Some(LOCAL_RESETS_MAX))
         .http2_keepalive_interval(Some(config.keepalive_interval))
         .http2_keepalive_timeout(Some(config.keepalive_timeout))
-        .layer(tower::layer::layer_fn(move |grpc| WithHttpApi(Arc::clone(&extended), grpc)))
+        .layer(tower::layer::layer_fn(move |grpc| WithHttpApi(http_api.clone(), grpc)))
         .layer(MapResponseLayer::new(count))
         .layer(MapRequestLayer::new(prepare))
         .layer(AccessLayer(Arc::clone(&plane.gate)))

@@ -49,6 +49,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tidelog_broker::connections::Attempts;
 use tidelog_broker::data_plane::ended;
+use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -69,6 +70,8 @@ struct Shared {
     large_requests: Arc<Semaphore>,
     /// When a member of a group last received its assignment.
     last_assignment: Mutex<Option<Instant>>,
+    queues: Arc<QueueTasks>,
+    share_sessions: Arc<share::Sessions>,
 }
 
 /// Serves the connections of Kafka clients, until the broker ends its streams or this is dropped.
@@ -76,11 +79,10 @@ struct Shared {
 pub struct KafkaServer {
     task: JoinSet<()>,
     shared: Arc<Shared>,
-    share_sessions: Arc<share::Sessions>,
 }
 
 impl KafkaServer {
-    pub fn start(node: &Arc<Node>) -> Self {
+    pub fn start(node: &Arc<Node>, queues: Arc<QueueTasks>) -> Self {
         let (sender, mut accepted) = mpsc::unbounded_channel();
         let server = node.config.kafka.then_some(sender);
         node.plane.listeners.register(Arc::new(KafkaListener { server, refused: Attempts::default() }));
@@ -90,8 +92,9 @@ impl KafkaServer {
             uncreated: Attempts::default(),
             large_requests,
             last_assignment: Mutex::default(),
+            queues,
+            share_sessions: Arc::default(),
         });
-        let share_sessions = Arc::clone(share::Sessions::of(node));
         let (node, for_connections) = (Arc::clone(node), Arc::clone(&shared));
         let task = JoinSet::from_iter([async move {
             let (mut connections, mut ending) = (JoinSet::new(), node.plane.ending());
@@ -109,13 +112,13 @@ impl KafkaServer {
             drop(timeout(node.config.shutdown_timeout, drained).await);
             connections.shutdown().await;
         }]);
-        Self { task, shared, share_sessions }
+        Self { task, shared }
     }
 
     /// Stops deliveries to share groups, and waits briefly for the outcomes of the records that their members hold.
     /// Clients do not acknowledge these at a new leader, so they would be delivered again.
     pub async fn drain_share_sessions(&self) {
-        self.share_sessions.drain().await;
+        self.shared.share_sessions.drain().await;
     }
 
     /// Waits until the members that have just received an assignment have fetched their offsets, or learned that their

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::peers::Connector;
@@ -19,6 +20,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The broker that a protocol runs in. Only tasks from [`Home::spawn`] may hold it.
 pub struct Home {
     pub node: Arc<Node>,
+    pub queues: Arc<QueueTasks>,
     pub(crate) services: Routes,
     pub(crate) connector: Connector,
     /// The brokers whose heartbeats have stopped.
@@ -39,10 +41,23 @@ pub struct Running {
 
 impl Home {
     /// Returns a home whose client calls `services` on this broker, and other brokers through `connector`.
-    pub fn new(node: &Arc<Node>, connector: Connector, services: Routes) -> (Arc<Self>, Running) {
+    pub fn new(
+        node: &Arc<Node>,
+        queues: &Arc<QueueTasks>,
+        connector: Connector,
+        services: Routes,
+    ) -> (Arc<Self>, Running) {
         let (node, down, stopping) = (Arc::clone(node), watch::Sender::default(), watch::Sender::new(false));
         let (sender, running) = watch::channel(());
-        let home = Arc::new(Self { node, services, connector, down, stopping: stopping.clone(), running });
+        let home = Arc::new(Self {
+            node,
+            queues: Arc::clone(queues),
+            services,
+            connector,
+            down,
+            stopping: stopping.clone(),
+            running,
+        });
         (Arc::clone(&home), Running { stopping, running: sender, home: Arc::downgrade(&home) })
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tidelog_broker::access::permission::AlterCluster;
 use tidelog_broker::access::permit::Permit;
+use tidelog_broker::amqp_topology::AmqpTopology;
 use tidelog_broker::cluster::change;
 use tidelog_broker::replicas::Node;
 use tidelog_grpc::access_layer::access_of;
@@ -23,21 +24,27 @@ use tidelog_raft::metadata::{MetadataCommand, MetadataError, Mirror, MirrorChang
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
+use crate::progress::AllProgress;
+
 /// How long a call waits for an unknown mirror to appear, because this broker's metadata may lag behind.
 const METADATA_LAG_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Debug)]
-pub(crate) struct Service(pub(crate) Arc<Node>);
+pub(crate) struct Service {
+    pub(crate) node: Arc<Node>,
+    pub(crate) progress: Arc<AllProgress>,
+    pub(crate) topology: Arc<dyn AmqpTopology>,
+}
 
-/// Implements the calls from a table of their handlers and messages.
+/// Implements the calls from a table of their handlers and messages. `with` names a further field that a handler gets.
 macro_rules! calls {
-    ($($module:ident::$call:ident($request:ident) -> $response:ident;)*) => {
+    ($($module:ident::$call:ident($request:ident) -> $response:ident $(, with $field:ident)?;)*) => {
         #[tonic::async_trait]
         impl Mirrors for Service {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                self.0.joined().await;
-                let access = access_of(&self.0.plane.gate, &request).about(request.get_ref());
-                $module::$call(&self.0, &access, request.into_inner()).await.map(Response::new).map_err(status)
+                self.node.joined().await;
+                let access = access_of(&self.node.plane.gate, &request).about(request.get_ref());
+                let response = $module::$call(&self.node, $(&*self.$field,)? &access, request.into_inner()).await;
+                response.map(Response::new).map_err(status)
             })*
         }
     };
@@ -46,13 +53,13 @@ macro_rules! calls {
 calls! {
     define::put_mirror(PutMirrorRequest) -> PutMirrorResponse;
     define::pause_mirror(PauseMirrorRequest) -> PauseMirrorResponse;
-    define::delete_mirror(DeleteMirrorRequest) -> DeleteMirrorResponse;
+    define::delete_mirror(DeleteMirrorRequest) -> DeleteMirrorResponse, with topology;
     define::check_mirror_source(CheckMirrorSourceRequest) -> CheckMirrorSourceResponse;
     describe::list_mirrors(ListMirrorsRequest) -> ListMirrorsResponse;
-    describe::describe_mirror(DescribeMirrorRequest) -> DescribeMirrorResponse;
+    describe::describe_mirror(DescribeMirrorRequest) -> DescribeMirrorResponse, with progress;
     logins::export_logins(ExportLoginsRequest) -> ExportLoginsResponse;
     replace::plan_replacement(PlanReplacementRequest) -> PlanReplacementResponse;
-    promote::promote_mirror(PromoteMirrorRequest) -> PromoteMirrorResponse;
+    promote::promote_mirror(PromoteMirrorRequest) -> PromoteMirrorResponse, with progress;
     verify::verify_mirror(VerifyMirrorRequest) -> VerifyMirrorResponse;
 }
 

@@ -91,7 +91,7 @@ async fn not_compared_since(
     while is_worth_waiting && since.elapsed() < FETCH_AWAITED {
         sleep(ASK_INTERVAL).await;
         let age_max_ms = millis(since.elapsed());
-        let partitions = status::gather(run.node(), &run.changes.name, false).await.partitions;
+        let partitions = status::gather(run.node(), &run.progress, &run.changes.name, false).await.partitions;
         let reports: BTreeMap<_, _> = partitions.iter().map(|it| ((it.topic.as_str(), it.partition), it)).collect();
         let report = |log: &LogIdentity| -> Option<&v1::MirroredPartition> {
             reports.get(&(state.topic(log.topic_id)?.name.as_str(), log.partition.get())).copied()

@@ -42,6 +42,8 @@ mod survey;
 
 use std::sync::Arc;
 
+use tidelog_broker::amqp_topology::AmqpTopology;
+use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tidelog_link::{Home, Running};
 use tidelog_proto::api::v1::mirrors_server::MirrorsServer;
@@ -49,13 +51,23 @@ use tidelog_raft::peers::Connector;
 use tonic::service::Routes;
 
 pub use self::monitor::findings;
+pub use self::progress::AllProgress;
 
 /// Runs the mirrors, which call `routes` as the broker's own client. Returns these with the service of the mirrors.
-pub fn start(node: &Arc<Node>, connector: Connector, routes: Routes) -> (Running, Routes) {
-    node.plane.metrics.register_collector(monitor::Gauges(Arc::downgrade(node)));
+pub fn start(
+    node: &Arc<Node>,
+    queues: &Arc<QueueTasks>,
+    progress: Arc<AllProgress>,
+    topology: Arc<dyn AmqpTopology>,
+    connector: Connector,
+    routes: Routes,
+) -> (Running, Routes) {
+    node.plane
+        .metrics
+        .register_collector(monitor::Gauges { node: Arc::downgrade(node), mirrors: Arc::clone(&progress) });
     let fetched = node.plane.metrics.add("mirror_fetched_bytes", "Bytes of batches that mirrors have fetched");
-    let (home, running) = Home::new(node, connector, routes.clone());
-    home.spawn(runner::run(Arc::clone(&home), fetched));
+    let (home, running) = Home::new(node, queues, connector, routes.clone());
+    home.spawn(runner::run(Arc::clone(&home), Arc::clone(&progress), Arc::clone(&topology), fetched));
     home.spawn(image::remove_unused(Arc::clone(&home)));
-    (running, routes.add_service(MirrorsServer::new(calls::Service(Arc::clone(node)))))
+    (running, routes.add_service(MirrorsServer::new(calls::Service { node: Arc::clone(node), progress, topology })))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use prometheus_client::collector::Collector;
@@ -19,7 +19,7 @@ use tidelog_proto::security::Name;
 use tidelog_raft::metadata::MetadataState;
 
 use crate::differences::{GROUP_ON_BOTH_SIDES, STANDBY_DENIED};
-use crate::progress::Progress;
+use crate::progress::AllProgress;
 use crate::run::topics_of;
 use crate::status;
 use crate::survey::DECLARED_AGAIN;
@@ -31,7 +31,10 @@ const BEHIND_MAX: Duration = Duration::from_secs(60);
 const REPLACEMENT_TIME: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub(crate) struct Gauges(pub(crate) Weak<Node>);
+pub(crate) struct Gauges {
+    pub(crate) node: Weak<Node>,
+    pub(crate) mirrors: Arc<AllProgress>,
+}
 
 /// The partitions of a mirror that this broker leads, and that are not promoted.
 struct Share {
@@ -42,15 +45,15 @@ struct Share {
 }
 
 impl Share {
-    fn all(node: &Node) -> Vec<Self> {
+    fn all(node: &Node, mirrors: &AllProgress) -> Vec<Self> {
         let state = node.metadata.state().borrow().clone();
         let share = |name: &Name| {
-            let mut report = status::local(node, name, false);
+            let progress = mirrors.of(name);
+            let mut report = status::local(node, &progress, name, false);
             report.partitions.retain(|partition| partition.state() != MirrorState::Promoted);
             if state.mirrors().standby().is_some_and(|(standby, _)| standby == name) {
                 excuse_amqp_queues(&state, &mut report);
             }
-            let progress = Progress::of(node, name);
             let copies = topics_of(&state, name).filter(|copy| state.mirrors().read_only(copy.topic.id).is_some());
             let behind = copies.flat_map(|copy| copy.topic.partitions()).filter_map(|(log, _)| {
                 let end = Target::find(node, log)?.offsets().end;
@@ -90,9 +93,9 @@ fn excuse_amqp_queues(state: &MetadataState, report: &mut v1::DescribeMirrorResp
 }
 
 /// Returns at most one finding for each rule about mirrors.
-pub fn findings(node: &Node) -> Vec<Finding> {
+pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
     let mut messages = BTreeMap::<AlertRule, Vec<String>>::new();
-    for share in Share::all(node) {
+    for share in Share::all(node, mirrors) {
         let name = &share.name;
         let mut add = |rule, text: &str| messages.entry(rule).or_default().push(format!("mirror {name}: {text}"));
         for it in &share.report.partitions {
@@ -107,7 +110,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
                 if it.state() == MirrorState::Stopped { AlertRule::MirrorStopped } else { AlertRule::MirrorWaiting };
             add(rule, &format!("{}/{}: {problem}", it.topic, it.partition));
         }
-        let left_behind = Progress::of(node, name).left_behind.lock().clone();
+        let left_behind = mirrors.of(name).left_behind.lock().clone();
         for problem in &share.report.problems {
             add(
                 if Some(problem) == left_behind.as_ref() {
@@ -142,7 +145,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let shares = self.0.upgrade().map_or_default(|node| Share::all(&node));
+        let shares = self.node.upgrade().map_or_default(|node| Share::all(&node, &self.mirrors));
         let mut gauge = |name, help, value: fn(&Share) -> u64| {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             shares.iter().try_for_each(|share| {

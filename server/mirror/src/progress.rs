@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tidelog_broker::replicas::Node;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::Offset;
@@ -19,9 +18,9 @@ const MISSING_MIN: Duration = Duration::from_secs(10);
 /// Begins the problem of a partition that is in doubt.
 pub(crate) const MAY_HAVE_DIVERGED: &str = "the source may have diverged";
 
-/// The progress of each mirror. The broker keeps it as an extension.
+/// The progress of each mirror.
 #[derive(Debug, Default)]
-pub(crate) struct AllProgress(pub(crate) Mutex<BTreeMap<Name, Arc<Progress>>>);
+pub struct AllProgress(pub(crate) Mutex<BTreeMap<Name, Arc<Progress>>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
@@ -100,16 +99,13 @@ impl From<String> for Problem {
 }
 
 impl AllProgress {
-    pub(crate) fn of(node: &Node) -> &Self {
-        node.plane.extensions.get_or_init(Self::default)
+    /// Returns the progress of a mirror, which is empty until the mirror runs.
+    pub(crate) fn of(&self, name: &Name) -> Arc<Progress> {
+        self.0.lock().get(name).cloned().unwrap_or_default()
     }
 }
 
 impl Progress {
-    pub(crate) fn of(node: &Node, name: &Name) -> Arc<Self> {
-        AllProgress::of(node).0.lock().get(name).cloned().unwrap_or_default()
-    }
-
     pub(crate) fn partition<T>(&self, log: LogIdentity, change: impl FnOnce(&mut PartitionProgress) -> T) -> T {
         let new = || PartitionProgress {
             led_since: Instant::now(),

@@ -101,7 +101,7 @@ async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Result<Vec<String>, Stri
 /// Returns the topics in which every leader has ended its copy, with their ends.
 async fn ended<'a>(run: &Run, copies: &[TopicCopy<'a>]) -> Vec<(TopicCopy<'a>, Vec<Offset>)> {
     let mut ends = BTreeMap::<String, Vec<Offset>>::new();
-    for partition in status::gather(run.node(), &run.changes.name, false).await.partitions {
+    for partition in status::gather(run.node(), &run.progress, &run.changes.name, false).await.partitions {
         if partition.state() == MirrorState::Promoting {
             ends.entry(partition.topic).or_default().extend(partition.end_offset.map(Offset::new));
         }

@@ -48,7 +48,7 @@ async fn load(run: &Run) -> Result<(), String> {
 
 /// Stores what all brokers report, because the coordinators compare the groups.
 async fn store(run: &Run, image: &mut Image) -> Result<(), String> {
-    let differences = status::gather(run.node(), &run.changes.name, false).await.differences;
+    let differences = status::gather(run.node(), &run.progress, &run.changes.name, false).await.differences;
     let mut report = v1::DescribeMirrorResponse { differences, ..Default::default() };
     // Losses come first.
     while report.encoded_len() > PART_BYTES_MAX {

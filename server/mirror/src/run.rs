@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
+use tidelog_broker::amqp_topology::AmqpTopology;
 use tidelog_broker::mirrors::Changes;
 use tidelog_broker::replicas::Node;
 use tidelog_link::Home;
@@ -32,6 +33,7 @@ pub(crate) struct Run {
     pub(crate) changes: Changes,
     pub(crate) selection: Selection,
     pub(crate) progress: Arc<Progress>,
+    pub(crate) amqp_topology: Arc<dyn AmqpTopology>,
     pub(crate) fetched_bytes: Counter,
     /// Tells the copier to look for the source's leaders again.
     pub(crate) layout_is_outdated: Notify,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
+use tidelog_broker::amqp_topology::AmqpTopology;
 use tidelog_broker::mirrors::Changes;
 use tidelog_link::Home;
 use tidelog_proto::security::Name;
@@ -18,7 +19,12 @@ use crate::run::Run;
 use crate::selection::Selection;
 use crate::{copier, groups, promotion, survey};
 
-pub(crate) async fn run(home: Arc<Home>, fetched_bytes: Counter) {
+pub(crate) async fn run(
+    home: Arc<Home>,
+    all: Arc<AllProgress>,
+    topology: Arc<dyn AmqpTopology>,
+    fetched_bytes: Counter,
+) {
     let node = &home.node;
     node.joined().await;
     let mut metadata = node.metadata.state();
@@ -26,9 +32,11 @@ pub(crate) async fn run(home: Arc<Home>, fetched_bytes: Counter) {
     loop {
         let mirrors = Arc::clone(metadata.borrow_and_update().mirrors());
         running.retain(|name, (started, _)| mirrors.get(name) == Some(started));
-        AllProgress::of(node).0.lock().retain(|name, _| mirrors.get(name).is_some());
+        all.0.lock().retain(|name, _| mirrors.get(name).is_some());
         for (name, mirror) in mirrors.all() {
-            running.entry(name.clone()).or_insert_with(|| (mirror.clone(), start(&home, name, mirror, &fetched_bytes)));
+            running
+                .entry(name.clone())
+                .or_insert_with(|| (mirror.clone(), start(&home, &all, &topology, name, mirror, &fetched_bytes)));
         }
         if metadata.changed().await.is_err() {
             return;
@@ -36,10 +44,17 @@ pub(crate) async fn run(home: Arc<Home>, fetched_bytes: Counter) {
     }
 }
 
-fn start(home: &Arc<Home>, name: &Name, mirror: &Mirror, fetched_bytes: &Counter) -> JoinSet<()> {
+fn start(
+    home: &Arc<Home>,
+    all: &AllProgress,
+    topology: &Arc<dyn AmqpTopology>,
+    name: &Name,
+    mirror: &Mirror,
+    fetched_bytes: &Counter,
+) -> JoinSet<()> {
     let node = &home.node;
     let mut tasks = JoinSet::new();
-    let progress = Arc::clone(AllProgress::of(node).0.lock().entry(name.clone()).or_default());
+    let progress = Arc::clone(all.0.lock().entry(name.clone()).or_default());
     *progress.survey.lock() = Round::default();
     *progress.groups.lock() = GroupsRound::default();
     progress.busy_queues.lock().clear();
@@ -54,6 +69,7 @@ fn start(home: &Arc<Home>, name: &Name, mirror: &Mirror, fetched_bytes: &Counter
         changes: Changes { node: Arc::clone(node), name: name.clone(), definition: mirror.definition.clone() },
         selection,
         progress,
+        amqp_topology: Arc::clone(topology),
         fetched_bytes: fetched_bytes.clone(),
         layout_is_outdated: Notify::new(),
         paced_until: Mutex::new(Instant::now()),

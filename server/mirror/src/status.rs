@@ -44,16 +44,15 @@ pub(crate) fn other_brokers(node: &Node, state: &MetadataState) -> Vec<BrokerId>
 }
 
 /// Reports the partitions that this broker leads, and its rounds.
-pub(crate) fn local(node: &Node, name: &Name, refresh: bool) -> v1::DescribeMirrorResponse {
+pub(crate) fn local(node: &Node, progress: &Progress, name: &Name, refresh: bool) -> v1::DescribeMirrorResponse {
     let state = node.metadata.state().borrow().clone();
-    let progress = Progress::of(node, name);
     if refresh {
         progress.refresh.send_replace(());
     }
     let mut partitions = Vec::new();
     for copy in topics_of(&state, name) {
         for (log, target) in copy.topic.partitions().filter_map(|(log, _)| Some((log, Target::find(node, log)?))) {
-            partitions.push(with_progress(from_metadata(&state, copy, log), copy, log, &target, &progress));
+            partitions.push(with_progress(from_metadata(&state, copy, log), copy, log, &target, progress));
         }
     }
     let survey = progress.survey.lock().clone();
@@ -81,7 +80,7 @@ pub(crate) fn local(node: &Node, name: &Name, refresh: bool) -> v1::DescribeMirr
 }
 
 /// Asks all running brokers, and reports every partition that this broker's metadata has.
-pub(crate) async fn gather(node: &Node, name: &Name, refresh: bool) -> v1::DescribeMirrorResponse {
+pub(crate) async fn gather(node: &Node, progress: &Progress, name: &Name, refresh: bool) -> v1::DescribeMirrorResponse {
     let ask = |broker| {
         let request = v1::DescribeMirrorRequest { name: name.to_string(), only_local: true, refresh };
         timeout(REPORT_TIMEOUT, async move { client(node, broker).await?.describe_mirror(request).await })
@@ -89,7 +88,8 @@ pub(crate) async fn gather(node: &Node, name: &Name, refresh: bool) -> v1::Descr
     let before = node.metadata.state().borrow().clone();
     let others = other_brokers(node, &before);
     let answers = join_all(others.into_iter().map(ask)).await.into_iter().flatten().flatten();
-    let reports: Vec<_> = answers.map(tonic::Response::into_inner).chain([local(node, name, refresh)]).collect();
+    let reports: Vec<_> =
+        answers.map(tonic::Response::into_inner).chain([local(node, progress, name, refresh)]).collect();
 
     let state = node.metadata.state().borrow().clone();
     let mut partitions = BTreeMap::new();

@@ -10,19 +10,19 @@ use http::{HeaderMap, header};
 use http::{Request, Response};
 use tidelog_broker::access::gate::{Gate, Requirement};
 use tidelog_broker::connections::Caller;
-use tidelog_broker::data_plane::DataPlane;
 use tonic::body::Body;
 use tower::Service;
 
 /// The start of all paths of the HTTP API. No gRPC service has this name.
 pub const PATH: &str = "/v1/";
 
-/// The HTTP API, as an extension of the data plane. It authenticates and limits its requests itself.
-pub struct HttpApi(pub Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>);
-
-/// A gRPC service with the HTTP API beside it.
+/// The HTTP API. It authenticates and limits its requests itself.
 #[derive(Clone)]
-pub struct WithHttpApi<S>(pub Arc<DataPlane>, pub S);
+pub struct HttpApi(pub Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>);
+
+/// A gRPC service with the HTTP API beside it, unless the config `http_api` is off.
+#[derive(Clone)]
+pub struct WithHttpApi<S>(pub Option<HttpApi>, pub S);
 
 impl<S: Service<Request<Body>, Response = Response<Body>, Error: 'static>> Service<Request<Body>> for WithHttpApi<S> {
     type Response = Response<Body>;
@@ -37,7 +37,7 @@ impl<S: Service<Request<Body>, Response = Response<Body>, Error: 'static>> Servi
         // No request at the port for pages reaches gRPC. A broker has that port only with the API.
         let is_for_api = request.uri().path().starts_with(PATH)
             || request.extensions().get::<Caller>().is_some_and(|caller| caller.origin.is_of_page_port);
-        match is_for_api.then(|| self.0.extensions.get::<HttpApi>()).flatten() {
+        match self.0.as_ref().filter(|_| is_for_api) {
             Some(HttpApi(serve)) => Either::Right(serve(request).map(Ok).boxed()),
             None => Either::Left(self.1.call(request)),
         }

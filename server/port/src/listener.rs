@@ -14,8 +14,6 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt, stream};
 use prometheus_client::metrics::gauge::Gauge;
 use tidelog_broker::access::gate::Requirement;
-use tidelog_broker::connections::LastRefusal;
-use tidelog_broker::connections::directory::Directory;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::places::{Limit, Places};
 use tidelog_broker::connections::receive_budget::ReceiveBudget;
@@ -62,17 +60,15 @@ struct Accepted {
     exceeded: Option<&'static str>,
 }
 
-/// The connections that were closed at a limit.
+/// Counts the connections that the port closes, so that each cause is logged at most once a minute.
 #[derive(Debug, Default)]
-struct Refused(Attempts);
-
-/// The connections that have given way to new ones.
-#[derive(Debug, Default)]
-struct Displaced(Attempts);
-
-/// The clients whose TLS has failed.
-#[derive(Debug, Default)]
-struct TlsFailures(Attempts);
+struct Closed {
+    /// Those beyond a limit.
+    refused: Attempts,
+    /// Those that have given way to new ones.
+    displaced: Attempts,
+    tls_failures: Attempts,
+}
 
 /// Returns the stream of accepted HTTP/2 connections, each with its own memory limits. Other protocols go to their
 /// listeners.
@@ -82,27 +78,34 @@ pub fn connections(
     port: Box<dyn Port>,
     plane: Arc<DataPlane>,
     places: Arc<Places>,
+    tls: Option<Arc<Acceptor>>,
 ) -> impl Stream<Item = io::Result<Connection>> + Send {
     // One more than the limit, so that the port accepts a connection even if all others are in their handshakes.
     let connections_max = plane.config.connections_max.max(1) + RESERVED_PLACES + 1;
-    accepted(port, Arc::clone(&plane), places)
-        .map(move |accepted| recognise(accepted, Arc::clone(&plane)))
+    let closed = Arc::<Closed>::default();
+    accepted(port, Arc::clone(&plane), places, Arc::clone(&closed))
+        .map(move |accepted| recognise(accepted, Arc::clone(&plane), tls.clone(), Arc::clone(&closed)))
         .buffer_unordered(connections_max)
         .filter_map(|connection| async { connection.map(Ok) })
 }
 
 /// Reads the preface of a connection, after the TLS handshake if there is one. Returns the connection if its protocol
 /// is HTTP/2, and otherwise hands it to its listener.
-async fn recognise(accepted: Accepted, plane: Arc<DataPlane>) -> Option<Connection> {
+async fn recognise(
+    accepted: Accepted,
+    plane: Arc<DataPlane>,
+    tls: Option<Arc<Acceptor>>,
+    closed: Arc<Closed>,
+) -> Option<Connection> {
     let Accepted { mut stream, socket, client, entrance, exceeded } = accepted;
-    let tls_failure = || plane.extensions.get_or_init(TlsFailures::default).0.count();
+    let tls_failure = || closed.tls_failures.count();
     let is_page_port = matches!(entrance, Entrance::Pages);
     let service = if is_page_port { Service::Pages } else { Service::Grpc };
     let greeting = async {
         let (mut head, mut origin) = (Head::default(), Origin::of(&socket));
         stream.read_exact(&mut head).await.ok()?;
         if head.starts_with(&TLS_HANDSHAKE) {
-            let Some(tls) = Acceptor::of(&plane) else {
+            let Some(tls) = &tls else {
                 let attempts = tls_failure()?;
                 tracing::warn!(%client, attempts, "TLS client disconnected: the config tls of this broker is off");
                 return None;
@@ -135,7 +138,7 @@ async fn recognise(accepted: Accepted, plane: Arc<DataPlane>) -> Option<Connecti
     let greeted = timeout(patience, greeting).await.ok().flatten();
     if let Some(limit) = exceeded {
         let Some(claim) = greeted.as_ref().and_then(|(_, head, ..)| claim(head)) else {
-            note_refusal(&plane, client, limit);
+            note_refusal(&plane, &closed, client, limit);
             return None;
         };
         socket.claim.get_or_init(|| claim);
@@ -150,7 +153,7 @@ async fn recognise(accepted: Accepted, plane: Arc<DataPlane>) -> Option<Connecti
     }
     let caller =
         Caller { origin: Arc::new(origin), budget: plane.in_flight_budget(), receive_budget: ReceiveBudget::default() };
-    plane.extensions.get_or_init(Arc::<Directory>::default).add(&caller.origin, &head);
+    plane.connections.add(&caller.origin, &head);
     let connection = Rewound { head: head.into(), stream, attached: caller.clone() };
     let Some(listener) = listener else { return Some(connection) };
     listener.accept(Box::new(connection), caller).await;
@@ -162,23 +165,34 @@ pub fn places(plane: &DataPlane) -> Arc<Places> {
     Places::new(plane.config.connections_max, plane.config.connections_per_ip_max, plane.metrics.connections.clone())
 }
 
-fn accepted(port: Box<dyn Port>, plane: Arc<DataPlane>, places: Arc<Places>) -> impl Stream<Item = Accepted> + Send {
+fn accepted(
+    port: Box<dyn Port>,
+    plane: Arc<DataPlane>,
+    places: Arc<Places>,
+    closed: Arc<Closed>,
+) -> impl Stream<Item = Accepted> + Send {
     let reserve = Places::new(RESERVED_PLACES, RESERVED_PLACES, Gauge::default());
-    stream::unfold((port, plane, places, reserve), move |(port, plane, places, reserve)| async move {
-        let connection = accept(port.as_ref(), &plane, &places, &reserve).await;
-        Some((connection, (port, plane, places, reserve)))
+    stream::unfold((port, plane, places, reserve, closed), move |(port, plane, places, reserve, closed)| async move {
+        let connection = accept(port.as_ref(), &plane, &places, &reserve, &closed).await;
+        Some((connection, (port, plane, places, reserve, closed)))
     })
 }
 
-async fn accept(port: &dyn Port, plane: &Arc<DataPlane>, places: &Arc<Places>, reserve: &Arc<Places>) -> Accepted {
+async fn accept(
+    port: &dyn Port,
+    plane: &Arc<DataPlane>,
+    places: &Arc<Places>,
+    reserve: &Arc<Places>,
+    closed: &Closed,
+) -> Accepted {
     loop {
         match port.accept_any().await {
             Ok((stream, client, entrance)) => {
-                let exceeded = make_room(plane, places, client.ip()).err();
+                let exceeded = make_room(plane, closed, places, client.ip()).err();
                 if let Some(limit) = exceeded
                     && !make_room_in_reserve(plane, reserve, client.ip())
                 {
-                    note_refusal(plane, client, limit);
+                    note_refusal(plane, closed, client, limit);
                     continue;
                 }
                 let (stream, socket) = exceeded.map_or(places, |_| reserve).take(stream, client.ip());
@@ -198,10 +212,10 @@ fn make_room_in_reserve(plane: &DataPlane, reserve: &Places, ip: IpAddr) -> bool
     reserve.limit_for(ip).is_none() || reserve.close_weakest(plane.gate.requirement() == Requirement::Login).is_some()
 }
 
-fn note_refusal(plane: &DataPlane, peer: SocketAddr, limit: &'static str) {
+fn note_refusal(plane: &DataPlane, closed: &Closed, peer: SocketAddr, limit: &'static str) {
     plane.metrics.connection_refused(limit);
-    plane.extensions.get_or_init(LastRefusal::default).note(limit);
-    let Some(connections) = plane.extensions.get_or_init(Refused::default).0.count() else { return };
+    plane.last_refusal.note(limit);
+    let Some(connections) = closed.refused.count() else { return };
     if limit == OPEN_FILES {
         tracing::warn!(%peer, connections, "connection closed: partitions need the remaining open files; raise their limit");
     } else {
@@ -212,7 +226,7 @@ fn note_refusal(plane: &DataPlane, peer: SocketAddr, limit: &'static str) {
 /// Checks that the limits allow a connection from `ip`, or fails with the name of the one that does not. While logins
 /// are required, a connection without one gives way, so that such connections cannot lock out the users.
 /// Otherwise one that waits for an operator does.
-fn make_room(plane: &DataPlane, places: &Places, ip: IpAddr) -> Result<(), &'static str> {
+fn make_room(plane: &DataPlane, closed: &Closed, places: &Places, ip: IpAddr) -> Result<(), &'static str> {
     let (limit, of_ip) = match places.limit_for(ip) {
         Some(Limit::PerIp) => ("connections_per_ip_max", Some(ip)),
         Some(Limit::All) => ("connections_max", None),
@@ -221,7 +235,7 @@ fn make_room(plane: &DataPlane, places: &Places, ip: IpAddr) -> Result<(), &'sta
     };
     let gives_way = plane.gate.requirement() == Requirement::Login;
     if let Some(client) = gives_way.then(|| places.close_anonymous(of_ip)).flatten() {
-        if let Some(connections) = plane.extensions.get_or_init(Displaced::default).0.count() {
+        if let Some(connections) = closed.displaced.count() {
             tracing::warn!(%client, connections, "connection without a login closed: limit {limit} reached");
         }
     } else {
@@ -265,7 +279,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let plane = data_plane(BrokerConfig { connections_max, connections_per_ip_max, ..config() });
-        (address, connections(Box::new(listener), Arc::clone(&plane), places(&plane)), plane)
+        (address, connections(Box::new(listener), Arc::clone(&plane), places(&plane), None), plane)
     }
 
     /// Connects as an HTTP/2 client.

@@ -4,14 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_amqp::HubHandle;
 use tidelog_broker::alert_book::AlertChange;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::describe;
+use tidelog_broker::consumer_groups::group_lags::SharedLags;
 use tidelog_broker::finding::{AlertRule, Finding};
 use tidelog_broker::open_files::OpenFiles;
 use tidelog_broker::replicas::health::{Trouble, troubles};
 use tidelog_broker::replicas::{Node, clock_skew, maintenance};
+use tidelog_broker::services::Services;
 use tidelog_log::LogIdentity;
+use tidelog_mirror::AllProgress;
 use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::METADATA_LOG;
@@ -26,8 +30,16 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// An alert fires when the certificate is valid for fewer days than this.
 const CERTIFICATE_DAYS_MIN: i64 = 14;
 
+/// The state that the rules read beside the node.
+pub(crate) struct Watched {
+    pub(crate) services: Services,
+    pub(crate) amqp: HubHandle,
+    pub(crate) mirrors: Arc<AllProgress>,
+    pub(crate) tls: Option<Arc<Acceptor>>,
+}
+
 /// Checks all rules periodically, and reports fired and resolved alerts to the webhook.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>, watched: Watched) {
     let cluster_id = describe::cluster_id(&node.metadata.state().borrow());
     let webhook = node.config.alert_webhook.clone().map(|url| Webhook {
         url,
@@ -43,10 +55,10 @@ pub(crate) async fn run(node: Arc<Node>) {
             webhook.run(changes).await;
         }
     };
-    tokio::join!(check_periodically(&node, &sender), deliveries);
+    tokio::join!(check_periodically(&node, &watched, &sender), deliveries);
 }
 
-async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
+async fn check_periodically(node: &Node, watched: &Watched, webhook: &mpsc::Sender<AlertChange>) {
     // Check at least four times within `alert_after`, so that two brief violations are not mistaken for a lasting one.
     let mut ticks = interval(INTERVAL.min(node.config.alert_after / 4));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -58,7 +70,7 @@ async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
             _ = ticks.tick() => sync_p99 = node.host.storage_metrics().sync_times.take_99th_percentile(),
             () = on_demand.asked.notified() => {}
         }
-        let findings = check_rules(node, sync_p99);
+        let findings = check_rules(node, watched, sync_p99);
         let changes = node.alerts.lock().note(findings, Instant::now(), now_ms());
         on_demand.checked.notify_waiters();
         for change in changes {
@@ -75,7 +87,7 @@ async fn check_periodically(node: &Node, webhook: &mpsc::Sender<AlertChange>) {
 }
 
 /// Returns the current findings. Within each rule, the worst comes first.
-fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
+fn check_rules(node: &Node, watched: &Watched, sync_p99: Option<Duration>) -> Vec<Finding> {
     let config = &node.config;
     let mut findings = Vec::new();
     let mut wrong = |rule, message| findings.push(Finding { rule, group: None, message });
@@ -83,7 +95,7 @@ fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
     let problems = [
         (AlertRule::DiskSpace, lack_of_space(node)),
         (AlertRule::OpenAccess, node.plane.gate.exposure()),
-        (AlertRule::Certificate, Acceptor::of(&node.plane).and_then(near_expiry)),
+        (AlertRule::Certificate, watched.tls.as_deref().and_then(near_expiry)),
         (AlertRule::JwtKeys, node.plane.gate.jwt.problem()),
         (AlertRule::ClockSkew, clock_skew::problem(node).or_else(|| clock_skew::jump(node))),
         (AlertRule::ClusterLimit, limits::problem(node)),
@@ -141,24 +153,25 @@ fn check_rules(node: &Node, sync_p99: Option<Duration>) -> Vec<Finding> {
         }
     }
 
-    findings.extend(findings_of_features(node));
+    findings.extend(findings_of_features(node, watched));
     findings
 }
 
-fn findings_of_features(node: &Node) -> Vec<Finding> {
+fn findings_of_features(node: &Node, watched: &Watched) -> Vec<Finding> {
+    let services = &watched.services;
     let mut findings = Vec::new();
     findings.extend(tidelog_broker::replicas::defaults::findings(node));
-    findings.extend(tidelog_broker::admin::replicas::healing::finding(node));
+    findings.extend(services.healing.finding());
     findings.extend(foreign_cluster(node));
-    findings.extend(node.queues().reports.lock().values().flat_map(|report| report.findings.clone()));
+    findings.extend(services.queues.reports.lock().values().flat_map(|report| report.findings.clone()));
     findings.extend(tidelog_broker::queues::owner::findings(node));
     findings.extend(tidelog_broker::replicas::findings::findings(node, &|identity| name(node, identity)));
     findings.extend(tidelog_broker::tier::monitor::findings(node, &|identity| name(node, identity)));
-    findings.extend(tidelog_amqp::findings(node));
-    findings.extend(tidelog_mirror::findings(node));
+    findings.extend(watched.amqp.findings());
+    findings.extend(tidelog_mirror::findings(node, &watched.mirrors));
     findings.extend(tidelog_broker::schedules::ticker::findings(node));
-    findings.extend(tidelog_broker::transactions::monitor::findings(node));
-    findings.extend(lagging_groups(node, node.config.alert_group_lag_seconds));
+    findings.extend(tidelog_broker::transactions::monitor::findings(node, &services.transactions));
+    findings.extend(lagging_groups(node, &services.lags, node.config.alert_group_lag_seconds));
     findings
 }
 
@@ -194,12 +207,12 @@ fn lack_of_space(node: &Node) -> Option<String> {
 }
 
 /// Returns the lagging groups that this broker coordinates, the largest lag first.
-fn lagging_groups(node: &Node, limit_seconds: u64) -> Vec<Finding> {
+fn lagging_groups(node: &Node, lags: &SharedLags, limit_seconds: u64) -> Vec<Finding> {
     if limit_seconds == 0 {
         return Vec::new();
     }
     let (mut behind, beyond_end): (Vec<_>, Vec<_>) = {
-        let lags = node.lags();
+        let lags = lags.lock();
         let beyond_end = lags.beyond_end().map(|(group_id, partition)| (group_id.to_string(), partition)).collect();
         // If a group's lag is unknown, use its last known value. Otherwise an unresponsive partition would resolve the
         // alert.

@@ -6,15 +6,19 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use tidelog_amqp::ManagementApi;
 use tidelog_broker::cluster::in_sync::InSyncCheck;
 use tidelog_broker::config::BrokerConfig;
 use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::replicas::Node;
 use tidelog_log::environment::Environment;
+use tidelog_port::http_api::HttpApi;
 use tidelog_port::platform::{Platform, Port};
+use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_raft::metadata::ListenerName;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -38,6 +42,15 @@ pub struct Ports {
     pub(crate) extra: Vec<(ListenerName, Box<dyn Port>)>,
     /// The port of `web_listen`, until the broker joins it with `grpc`.
     pub(crate) web: Option<Box<dyn Port>>,
+}
+
+/// What the ports of a whole broker serve beside gRPC and metrics.
+#[derive(Default)]
+pub(crate) struct PortServices {
+    pub(crate) node: Weak<Node>,
+    pub(crate) tls: Option<Arc<Acceptor>>,
+    pub(crate) http_api: Option<HttpApi>,
+    pub(crate) management: Option<ManagementApi>,
 }
 
 /// The running gRPC and HTTP servers of a broker.
@@ -94,7 +107,17 @@ impl Process {
     /// Starts to serve `routes` and the HTTP port. The process is not ready until [`Process::set_ready`].
     pub fn start(
         ports: Ports,
+        routes: (Routes, watch::Sender<Readiness>),
+        plane: Arc<DataPlane>,
+        environment: Arc<dyn Environment>,
+    ) -> Self {
+        Self::start_with(ports, routes, PortServices::default(), plane, environment)
+    }
+
+    pub(crate) fn start_with(
+        ports: Ports,
         (routes, readiness): (Routes, watch::Sender<Readiness>),
+        PortServices { node, tls, http_api, management }: PortServices,
         plane: Arc<DataPlane>,
         environment: Arc<dyn Environment>,
     ) -> Self {
@@ -104,13 +127,24 @@ impl Process {
         let in_sync = Arc::default();
         let observed = Observed {
             plane: Arc::clone(&plane),
+            node,
+            tls: tls.clone(),
+            management,
             readiness: readiness.subscribe(),
             pages: Arc::clone(&pages),
             in_sync: Arc::clone(&in_sync),
         };
         // Each server stops when its stop channel receives a value, or when the sender is dropped.
         let http_address = ports.http.address().ok();
-        let grpc = grpc::serve(ports.grpc, routes, Arc::clone(&plane), http_address, grpc_stopped.map(drop));
+        let grpc = grpc::serve_with(
+            ports.grpc,
+            routes,
+            Arc::clone(&plane),
+            tls,
+            http_api,
+            http_address,
+            grpc_stopped.map(drop),
+        );
         let http = http::serve(ports.http, observed, http_stopped.map(drop));
         Self {
             disk: tokio::spawn(disk_space::watch(environment, Arc::downgrade(&plane))),

@@ -43,13 +43,15 @@ pub(crate) struct Prepared {
     /// Opens authenticated connections to other brokers.
     pub(crate) connector: Connector,
     pub(crate) dialer: Dialer,
+    /// Accepts TLS on the ports; `None` if TLS is off.
+    pub(crate) tls: Option<Arc<Acceptor>>,
     /// The verifiers of the first admin, if this broker has yet to create it.
     pub(crate) first_admin: Option<Vec<Verifier>>,
     /// Whether this start creates the cluster.
     pub(crate) is_founder: bool,
 }
 
-/// Loads the secret and the certificates into the data plane. `connector` opens connections without TLS. A new broker
+/// Loads the certificates, and the secret into the data plane. `connector` opens connections without TLS. A new broker
 /// waits without a timeout if it has a join token, or if `join` names it; in the second case, it serves `port` meanwhile.
 pub(crate) async fn prepare(
     plane: &Arc<DataPlane>,
@@ -68,8 +70,9 @@ pub(crate) async fn prepare(
         .map_or_else(|| files.secret(), |file| Ok(Some(ClusterSecret::read(file)?)))?;
     let is_founder = if is_new && config.join.contains(advertised) && config.join_token_file.is_none() {
         let requires_logins = admin_password_file(config).is_some();
-        let plain_or_tls = dial::over(&set_up_tls(plane, secret.as_ref(), advertised)?, connector.clone());
-        let role = founding::decide(port, plane, &plain_or_tls, advertised, requires_logins).await;
+        let (dialer, tls) = set_up_tls(plane, secret.as_ref(), advertised)?;
+        let plain_or_tls = dial::over(&dialer, connector.clone());
+        let role = founding::decide(port, plane, tls, &plain_or_tls, advertised, requires_logins).await;
         // The others could not join a cluster with a secret that this broker has drawn.
         if role == Role::Founder && requires_logins && secret.is_none() && config.join.len() > 1 {
             return Err(SecurityStartError::NoSecret(
@@ -113,7 +116,7 @@ pub(crate) async fn prepare(
         // Written before the directory gets its identity, so that a crash cannot leave an open cluster behind.
         files.write_founding()?;
     }
-    let dialer = set_up_tls(plane, secret.as_ref(), advertised)?;
+    let (dialer, tls) = set_up_tls(plane, secret.as_ref(), advertised)?;
     if let Some(secret) = secret {
         drop(gate.secret.set(secret));
     }
@@ -123,24 +126,23 @@ pub(crate) async fn prepare(
         let others: Vec<Address> = config.join.iter().filter(|address| *address != advertised).cloned().collect();
         joining::compare_secrets(&others, &dialer, &connector).await?;
     }
-    Ok(Prepared { connector, dialer, first_admin, is_founder })
+    Ok(Prepared { connector, dialer, tls, first_admin, is_founder })
 }
 
-/// Lets the ports accept TLS if that is configured, and returns how to call other brokers. May be repeated.
+/// Returns how to call other brokers, and how to accept TLS if that is configured.
 fn set_up_tls(
     plane: &DataPlane,
     secret: Option<&ClusterSecret>,
     advertised: &Address,
-) -> Result<Dialer, SecurityStartError> {
+) -> Result<(Dialer, Option<Arc<Acceptor>>), SecurityStartError> {
     let config = &plane.config;
     if config.tls == TlsMode::Off {
-        return Ok(Dialer::PLAIN);
+        return Ok((Dialer::PLAIN, None));
     }
     let lacking = || SecurityStartError::NoSecret("TLS needs the cluster secret, and this broker has none".to_owned());
     let secret = secret.ok_or_else(lacking)?;
     let acceptor = Acceptor::new(config, secret, advertised.host())?;
-    plane.extensions.get_or_init(|| acceptor);
-    Ok(Dialer::new(config.tls, authorities(secret)?)?)
+    Ok((Dialer::new(config.tls, authorities(secret)?)?, Some(Arc::new(acceptor))))
 }
 
 /// Returns the file with the password of the first admin. The image always names one, so with `dev` it may be missing.

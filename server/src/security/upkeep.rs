@@ -22,14 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::web_client as web;
 
-#[derive(Default)]
-struct Reloads(watch::Sender<()>);
-
-/// Returns the channel that makes the broker read its certificates and keys again.
-pub(crate) fn reloads(node: &Node) -> &watch::Sender<()> {
-    &node.plane.extensions.get_or_init(Reloads::default).0
-}
-
 /// How often files are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -49,10 +41,12 @@ pub(crate) async fn follow(node: Arc<Node>) {
     tokio::join!(follow_requirement(&node), follow_quotas(&node));
 }
 
-/// Reloads certificates and keys until the node stops. A broker needs them even while it has no cluster.
-pub(crate) async fn reload(node: Arc<Node>) {
-    let issuers = node.plane.gate.jwt.all().iter().map(|(issuer, keys)| reload_jwt_keys(&node, issuer, keys));
-    tokio::join!(reload_certificates(&node), join_all(issuers));
+/// Reloads certificates and keys until the node stops. A broker needs them even while it has no cluster. A value in
+/// `reloads` makes it read them at once.
+pub(crate) async fn reload(node: Arc<Node>, tls: Option<Arc<Acceptor>>, reloads: watch::Sender<()>) {
+    let issuers =
+        node.plane.gate.jwt.all().iter().map(|(issuer, keys)| reload_jwt_keys(issuer, keys, reloads.subscribe()));
+    tokio::join!(reload_certificates(&node, tls, reloads.subscribe()), join_all(issuers));
 }
 
 async fn follow_requirement(node: &Node) {
@@ -75,15 +69,15 @@ async fn follow_quotas(node: &Node) {
     }
 }
 
-async fn reload_certificates(node: &Node) {
-    let (Some(acceptor), mut reloads) = (Acceptor::of(&node.plane), reloads(node).subscribe()) else { return };
+async fn reload_certificates(node: &Node, tls: Option<Arc<Acceptor>>, mut reloads: watch::Receiver<()>) {
+    let Some(acceptor) = tls else { return };
     loop {
         node.plane.metrics.certificate_expires_seconds.set(acceptor.expiry().0.saturating_sub(now_ms()) / 1000);
         drop(timeout(RELOAD_INTERVAL, reloads.changed()).await);
-        let plane = Arc::clone(&node.plane);
-        match blocking(move || Acceptor::of(&plane).map(Acceptor::reload)).await {
-            Ok(Some(Ok(true))) => tracing::info!("certificates reloaded"),
-            Ok(Some(Err(error))) => {
+        let acceptor = Arc::clone(&acceptor);
+        match blocking(move || acceptor.reload()).await {
+            Ok(Ok(true)) => tracing::info!("certificates reloaded"),
+            Ok(Err(error)) => {
                 tracing::error!(%error, "failed to reload certificates; the previous ones stay in use");
             }
             _ => {}
@@ -91,8 +85,8 @@ async fn reload_certificates(node: &Node) {
     }
 }
 
-async fn reload_jwt_keys(node: &Node, issuer: &JwtIssuer, keys: &JwtKeys) {
-    let (source, mut reloads) = (&issuer.keys, reloads(node).subscribe());
+async fn reload_jwt_keys(issuer: &JwtIssuer, keys: &JwtKeys, mut reloads: watch::Receiver<()>) {
+    let source = &issuer.keys;
     let (config, failures) = (issuer.config_key("keys"), Attempts::default());
     loop {
         let began_at = Instant::now();

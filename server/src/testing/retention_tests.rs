@@ -38,7 +38,7 @@ async fn a_hold_ends_an_hour_after_it_is_found_overdue_even_if_dead_letters_fail
     builder.push(&NewRecord { timestamp: now_ms(), value: Some(b"held"), ..NewRecord::default() }).unwrap();
     write(node, topic_id, partition, vec![builder.finish().unwrap()], &mut 0).await.unwrap();
     let deadline = Instant::now() + PATIENCE;
-    while node.queues().running.borrow().len() < 2 {
+    while broker.services().queues.running.borrow().len() < 2 {
         assert!(Instant::now() < deadline, "the queues do not start");
         tokio::task::yield_now().await;
     }
@@ -48,7 +48,8 @@ async fn a_hold_ends_an_hour_after_it_is_found_overdue_even_if_dead_letters_fail
     // Retention did not run from the 6th to the 30th day, so the queue had no time to write dead letters.
     for (day, minute, start) in [(6, 0, 0), (6, 61, 0), (30, 0, 0), (30, 59, 0), (30, 61, 1)] {
         let now_ms = after(now_ms(), Duration::from_secs((day * 24 * 60 + minute) * 60));
-        let held = hold(node, &open.group, &config, Some(&RunningTime::assumed(now_ms, []))).await;
+        let held =
+            hold(node, &broker.services().queues, &open.group, &config, Some(&RunningTime::assumed(now_ms, []))).await;
         assert_eq!(held.offset, Some(Offset::new(start)), "day {day}, minute {minute}");
     }
     cluster.stop().await.unwrap();
@@ -79,7 +80,15 @@ async fn only_a_queue_with_on_disk_low_hold_keeps_its_records_on_a_low_or_full_d
     }
     let config = LogConfig { retention_ms: Some(1000), ..LogConfig::default() };
     let held = async |place: usize| {
-        hold(node, &partitions[place].group, &config, Some(&RunningTime::assumed(now_ms() + 60_000, []))).await.offset
+        hold(
+            node,
+            &broker.services().queues,
+            &partitions[place].group,
+            &config,
+            Some(&RunningTime::assumed(now_ms() + 60_000, [])),
+        )
+        .await
+        .offset
     };
     let (full, deadline) = (DiskShortage { free_bytes: 0, reserve_bytes: 4096 }, Instant::now() + PATIENCE);
     for (shortage, of_evicting) in [(None, Some(Offset::new(1))), (Some(full), None)] {

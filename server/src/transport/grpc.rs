@@ -7,7 +7,9 @@ use std::sync::Arc;
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_grpc::port;
+use tidelog_port::http_api::HttpApi;
 use tidelog_port::platform::Port;
+use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_proto::api::FILE_DESCRIPTOR_SET;
 use tidelog_proto::api::v1::broker_server::Broker;
 use tokio::sync::{oneshot, watch};
@@ -62,9 +64,22 @@ pub async fn serve(
     http_address: Option<SocketAddr>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
+    serve_with(port, routes, plane, None, None, http_address, stop).await
+}
+
+/// Like [`serve`], but also accepts TLS and serves the HTTP API.
+pub(crate) async fn serve_with(
+    port: Box<dyn Port>,
+    routes: Routes,
+    plane: Arc<DataPlane>,
+    tls: Option<Arc<Acceptor>>,
+    http_api: Option<HttpApi>,
+    http_address: Option<SocketAddr>,
+    stop: impl Future<Output = ()>,
+) -> Result<(), tonic::transport::Error> {
     plane.listeners.register(Arc::new(Signpost(http_address)));
     let (stopping, stopped) = oneshot::channel();
-    let mut served = pin!(port::serve(port, routes, plane, stopped));
+    let mut served = pin!(port::serve(port, routes, plane, tls, http_api, stopped));
     tokio::select! {
         served = &mut served => return served,
         () = stop => drop(stopping),

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use tidelog_amqp::ManagementApi;
 use tidelog_broker::access::audit::Kind;
 use tidelog_broker::access::permission::DescribeCluster;
 use tidelog_broker::cluster::in_sync::InSyncCheck;
@@ -24,6 +25,7 @@ use tidelog_broker::connections::places::Places;
 use tidelog_broker::connections::socket::Socket;
 use tidelog_broker::connections::{Attempts, ByteStream};
 use tidelog_broker::data_plane::DataPlane;
+use tidelog_broker::replicas::Node;
 use tidelog_port::listener::rewound::Rewound;
 use tidelog_port::platform::Port;
 use tidelog_port::tls::acceptor::{Acceptor, Service};
@@ -122,6 +124,10 @@ pub(crate) type SharedPages = Arc<OnceLock<Arc<dyn Pages>>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Observed {
     pub(crate) plane: Arc<DataPlane>,
+    /// Weak, because the port must not keep a broker from closing its logs.
+    pub(crate) node: Weak<Node>,
+    pub(crate) tls: Option<Arc<Acceptor>>,
+    pub(crate) management: Option<ManagementApi>,
     pub(crate) readiness: watch::Receiver<Readiness>,
     pub(crate) pages: SharedPages,
     /// Empty until the broker has joined its cluster.
@@ -162,7 +168,7 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
 
 async fn serve_connection(mut stream: Box<dyn ByteStream>, socket: Arc<Socket>, observed: Observed) {
     let greeting = async {
-        let Some(tls) = Acceptor::of(&observed.plane) else { return Ok((stream, Origin::of(&socket))) };
+        let Some(tls) = &observed.tls else { return Ok((stream, Origin::of(&socket))) };
         let first = stream.read_u8().await?;
         let stream = Rewound::boxed(&[first], stream);
         if first == TLS_HANDSHAKE {
@@ -215,9 +221,9 @@ async fn answer(request: Request<Incoming>, origin: &Arc<Origin>, observed: &Obs
             gate.record_login(Kind::Unauthenticated, None, origin.address, "(http)", "no TLS");
             text(StatusCode::FORBIDDEN, "this broker requires TLS: write https:// before its address\n")
         }
-        ("/metrics", _) => metrics(request.headers(), origin, &observed.plane).unwrap_or_else(|error| refusal(&error)),
-        _ if is_management => management(request, origin, &observed.plane).await,
-        (_, Some(pages)) => console(request, is_form, origin, &observed.plane, pages.as_ref()).await,
+        ("/metrics", _) => metrics(request.headers(), origin, observed).unwrap_or_else(|error| refusal(&error)),
+        _ if is_management => management(request, origin, observed).await,
+        (_, Some(pages)) => console(request, is_form, origin, observed, pages.as_ref()).await,
         (_, None) => text(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n"),
     }
 }
@@ -231,9 +237,10 @@ async fn check_in_sync(observed: &Observed) -> Result<(), String> {
     observed.in_sync.get().ok_or("the broker has no cluster")?.run().await
 }
 
-fn metrics(headers: &HeaderMap, origin: &Origin, plane: &DataPlane) -> Result<Response<Full<Bytes>>, v1::Error> {
+fn metrics(headers: &HeaderMap, origin: &Origin, observed: &Observed) -> Result<Response<Full<Bytes>>, v1::Error> {
+    let plane = &observed.plane;
     if !plane.config.metrics_open {
-        Visitor::of(plane, headers, origin, METRICS)?.access.permit::<DescribeCluster>(())?;
+        Visitor::of(plane, &observed.node, headers, origin, METRICS)?.access.permit::<DescribeCluster>(())?;
     }
     let mut response = text(StatusCode::OK, plane.metrics_text());
     let open_metrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -241,12 +248,17 @@ fn metrics(headers: &HeaderMap, origin: &Origin, plane: &DataPlane) -> Result<Re
     Ok(response)
 }
 
-async fn management(request: Request<Incoming>, origin: &Arc<Origin>, plane: &DataPlane) -> Response<Full<Bytes>> {
+async fn management(request: Request<Incoming>, origin: &Arc<Origin>, observed: &Observed) -> Response<Full<Bytes>> {
+    let Some(api) = &observed.management else {
+        return text(StatusCode::NOT_FOUND, "this port has no AMQP listener\n");
+    };
     let (head, body) = request.into_parts();
     let Ok(body) = Limited::new(body, FORM_BYTES_MAX).collect().await else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, format!("the body is cut or exceeds {FORM_BYTES_MAX} bytes\n"));
     };
-    tidelog_amqp::manage(plane, origin, Request::from_parts(head, body.to_bytes())).await.map(Full::new)
+    tidelog_amqp::manage(api, &observed.plane.gate, origin, Request::from_parts(head, body.to_bytes()))
+        .await
+        .map(Full::new)
 }
 
 /// Responds to a request for the console, or sends its visitor to the login form.
@@ -254,15 +266,16 @@ async fn console(
     request: Request<Incoming>,
     is_form: bool,
     origin: &Origin,
-    plane: &DataPlane,
+    observed: &Observed,
     pages: &dyn Pages,
 ) -> Response<Full<Bytes>> {
+    let plane = &observed.plane;
     let path = request.uri().path();
     let is_about_login = matches!(path, "/login" | "/logout");
     let visitor = if is_about_login || (!is_form && PUBLIC_FILES.contains(&path)) {
         None
     } else {
-        match Visitor::of(plane, request.headers(), origin, "(console)") {
+        match Visitor::of(plane, &observed.node, request.headers(), origin, "(console)") {
             Ok(visitor) => Some(visitor),
             Err(error)
                 if error.retriable
@@ -286,7 +299,7 @@ async fn console(
     };
     match visitor {
         Some(visitor) => page(pages.answer_visitor(request, visitor).await),
-        None if is_about_login => login(request, &headers, origin, plane).await,
+        None if is_about_login => login(request, &headers, origin, observed).await,
         None => page(pages.answer(request).await),
     }
 }
@@ -297,7 +310,13 @@ fn is_basic(headers: &HeaderMap) -> bool {
 }
 
 /// Shows the login form, or begins or ends a session.
-async fn login(request: PageRequest, headers: &HeaderMap, origin: &Origin, plane: &DataPlane) -> Response<Full<Bytes>> {
+async fn login(
+    request: PageRequest,
+    headers: &HeaderMap,
+    origin: &Origin,
+    observed: &Observed,
+) -> Response<Full<Bytes>> {
+    let plane = &observed.plane;
     let form = |status, problem, has_form| {
         let body = visitors::login_page(problem, has_form).into();
         page(Page { status, content_type: "text/html; charset=utf-8", body, location: None })
@@ -310,7 +329,7 @@ async fn login(request: PageRequest, headers: &HeaderMap, origin: &Origin, plane
     match (request.path.as_str(), request.form) {
         (_, None) => form(StatusCode::OK, None, true),
         ("/logout", Some(_)) => {
-            let mut response = match visitors::log_out(plane, headers, origin).await {
+            let mut response = match visitors::log_out(plane, &observed.node, headers, origin).await {
                 true => redirect("/login", None),
                 false => {
                     let problem = "This browser is logged out, but the cluster could not end the session. A copy of \
@@ -429,7 +448,15 @@ mod tests {
         let (stop, stopped) = oneshot::channel::<()>();
         let plane = data_plane(BrokerConfig { http_connections_max: 2, ..config() });
         let (_readiness, readiness) = watch::channel(Readiness::Starting);
-        let observed = Observed { plane, readiness, pages: SharedPages::default(), in_sync: Arc::default() };
+        let observed = Observed {
+            plane,
+            node: Weak::new(),
+            tls: None,
+            management: None,
+            readiness,
+            pages: SharedPages::default(),
+            in_sync: Arc::default(),
+        };
         let server = tokio::spawn(serve(Box::new(listener), observed, stopped.map(drop)));
         for (request, status, body) in [
             ("GET /metrics", "200 OK", "tidelog_connections 0"),

@@ -2,7 +2,7 @@
 //!
 //! The cookie is `SameSite=Strict`, and each form must come from this origin, so other websites cannot use a session.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
@@ -31,9 +31,6 @@ pub(super) const METRICS: &str = "/metrics";
 /// How long a logout waits for the cluster.
 const LOGOUT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The node behind the port.
-struct Attached(Weak<Node>);
-
 /// The caller of a console page.
 #[derive(Clone, Debug)]
 pub struct Visitor {
@@ -53,6 +50,7 @@ impl Visitor {
     /// Identifies the caller of a request.
     pub(super) fn of(
         plane: &DataPlane,
+        node: &Weak<Node>,
         headers: &HeaderMap,
         origin: &Origin,
         call: &'static str,
@@ -72,7 +70,7 @@ impl Visitor {
             (None, None) => anonymous()?,
         };
         // A broker of an earlier release, or with another secret, would refuse a forwarded token.
-        let version = node(plane).and_then(|node| node.metadata.state().borrow().cluster_version());
+        let version = node.upgrade().and_then(|node| node.metadata.state().borrow().cluster_version());
         let is_shared = version >= Some(ClusterVersion::THIRD) && gate.settings().1.brokers_authenticate;
         let forwarded = |token| match gate.secret.get().filter(|_| is_shared) {
             Some(secret) => secret.forwarded(token, origin.address),
@@ -92,15 +90,6 @@ impl Visitor {
     pub fn may(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.access.may(operation, resource)
     }
-}
-
-/// Lets the port reach the cluster of a node.
-pub(crate) fn attach(node: &Arc<Node>) {
-    node.plane.extensions.get_or_init(|| Attached(Arc::downgrade(node)));
-}
-
-fn node(plane: &DataPlane) -> Option<Arc<Node>> {
-    plane.extensions.get::<Attached>()?.0.upgrade()
 }
 
 /// Checks that a form was sent by a page of this host. Any website can submit a form, but cannot forge `Origin`.
@@ -126,8 +115,8 @@ pub(super) async fn log_in(gate: &Gate, origin: &Origin, fields: &str) -> Result
 }
 
 /// Ends the session of a request's cookie. Returns `false` if it may still be valid.
-pub(super) async fn log_out(plane: &DataPlane, headers: &HeaderMap, origin: &Origin) -> bool {
-    let (Some(cookie), Some(node)) = (cookie(headers, origin), node(plane)) else { return true };
+pub(super) async fn log_out(plane: &DataPlane, node: &Weak<Node>, headers: &HeaderMap, origin: &Origin) -> bool {
+    let (Some(cookie), Some(node)) = (cookie(headers, origin), node.upgrade()) else { return true };
     let access = match plane.gate.authenticate(Some(cookie), origin, "/logout", false) {
         Ok(authenticated) => Access::new(&plane.gate, authenticated, Some(origin.address), "/logout"),
         Err(error) => return !error.retriable,

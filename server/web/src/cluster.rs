@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tidelog_broker::access::permission::{NamedTopic, Permission, ReadGroup};
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::data_plane::ended;
+use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{BrokerId, PartitionId, TopicName};
 use tidelog_link::{BatchSender, Home, OwnClient, OwnProducer};
@@ -93,6 +94,10 @@ impl Cluster {
 
     pub(crate) fn node(&self) -> &Node {
         &self.home.node
+    }
+
+    pub(crate) fn queue_tasks(&self) -> &QueueTasks {
+        &self.home.queues
     }
 
     pub(crate) fn id(&self) -> String {

@@ -18,6 +18,7 @@ use tidelog_broker::access::audit::Kind;
 use tidelog_broker::access::gate::UNREGISTERED;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
+use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tidelog_link::{Home, Running};
 use tidelog_port::http_api::HttpApi;
@@ -55,10 +56,17 @@ struct Server {
 #[derive(Debug)]
 struct HttpListener(Weak<Server>);
 
-/// Starts the API, which calls `services` as the broker's own client.
-pub fn start(node: &Arc<Node>, connector: Connector, services: Routes, signpost: Signpost) -> Running {
+/// Starts the API, which calls `services` as the broker's own client. Returns its entrance for HTTP/2, unless the config
+/// `http_api` is off.
+pub fn start(
+    node: &Arc<Node>,
+    queues: &Arc<QueueTasks>,
+    connector: Connector,
+    services: Routes,
+    signpost: Signpost,
+) -> (Running, Option<HttpApi>) {
     let ((home, running), metrics) =
-        (Home::new(node, connector, services), Metrics::registered(&node.plane.metrics).into());
+        (Home::new(node, queues, connector, services), Metrics::registered(&node.plane.metrics).into());
     let server = Arc::new(Server {
         home: Arc::clone(&home),
         metrics,
@@ -67,11 +75,11 @@ pub fn start(node: &Arc<Node>, connector: Connector, services: Routes, signpost:
         stalls: Attempts::default(),
         refused_pages: Attempts::default(),
     });
-    if node.config.http_api {
+    let http_api = node.config.http_api.then(|| {
         let (weak, gate) = (Arc::downgrade(&server), Arc::clone(&node.plane.gate));
         node.plane.listeners.register(Arc::new(HttpListener(weak.clone())));
-        node.plane.extensions.get_or_init(|| HttpApi(Box::new(move |request| http2::serve(&weak, &gate, request))));
-    }
+        HttpApi(Arc::new(move |request| http2::serve(&weak, &gate, request)))
+    });
     home.spawn(async move {
         // A broker without clients of its own still removes the presence of lost brokers.
         server.home.node.joined().await;
@@ -79,7 +87,7 @@ pub fn start(node: &Arc<Node>, connector: Connector, services: Routes, signpost:
         drop(server.started());
         std::future::pending::<()>().await;
     });
-    running
+    (running, http_api)
 }
 
 impl Server {

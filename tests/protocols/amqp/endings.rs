@@ -157,7 +157,7 @@ async fn a_letter_that_must_arrive_raises_an_alert_and_waits_for_a_route() {
     let (mut client, strategy) = (cluster.client(1).await, ("x-dead-letter-strategy", Value::of_text("at-least-once")));
     client.run(&[queue("q", "", &[TO_FANOUT, strategy, ("x-message-ttl", Value(b'b', &[1]))])]).await;
     client.publish("", "q", "letter").await;
-    until("the alert is due", async || tidelog_amqp::findings(cluster.broker(1).node()).len() == 1).await;
+    until("the alert is due", async || cluster.broker(1).amqp().findings().len() == 1).await;
     client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), consume("dead", "")]).await;
     assert_eq!(client.next().await.body, "letter");
 }

@@ -93,8 +93,7 @@ async fn a_kept_letter_waits_until_an_exclusive_queue_has_room() {
     bind_full_queue(&mut client, "dead", "exclusive").await;
     client.run(&[queue("q", "", &[TO_FANOUT, AT_LEAST_ONCE, SHORT_TTL])]).await;
     client.publish("", "q", "letter").await;
-    let node = cluster.broker(1).node();
-    let is_refused = async || tidelog_amqp::findings(node).iter().any(|it| it.message.contains("is full"));
+    let is_refused = async || cluster.broker(1).amqp().findings().iter().any(|it| it.message.contains("is full"));
     until("the letter is refused", is_refused).await;
     client.run(&[consume("dead", "no-ack")]).await;
     assert_eq!(client.next().await.body, "earlier");
@@ -126,8 +125,7 @@ async fn a_kept_letter_waits_for_a_route_after_its_circling_copy_was_dropped() {
     bind_full_queue(&mut client, "full", "exclusive").await;
     client.run(&[queue("q", "", &[TO_FANOUT, AT_LEAST_ONCE, SHORT_TTL]), bind("q", "amq.fanout", "")]).await;
     client.publish("", "q", "letter").await;
-    let is_reported =
-        |text: &str| tidelog_amqp::findings(cluster.broker(1).node()).iter().any(|it| it.message.contains(text));
+    let is_reported = |text: &str| cluster.broker(1).amqp().findings().iter().any(|it| it.message.contains(text));
     until("the letter is refused", async || is_reported("is full")).await;
     let unbind =
         Method::QueueUnbind { target: "q".into(), source: "amq.fanout".into(), key: short(""), arguments: table(&[]) };
@@ -194,7 +192,8 @@ async fn dead_letters_outlast_the_user_that_declared_their_queue() {
     let node = cluster.broker(1).node();
     assert_eq!(tidelog_broker::queues::owner::findings(node), []);
     successor.publish("amq.direct", "work", "withheld").await;
-    let is_withheld = async || tidelog_amqp::findings(node).iter().any(|it| it.message.contains("ana is disabled"));
+    let is_withheld =
+        async || cluster.broker(1).amqp().findings().iter().any(|it| it.message.contains("ana is disabled"));
     until("the letter is withheld", is_withheld).await;
     successor.run(&[anywhere]).await;
     assert_eq!(successor.next().await.body, "withheld");

@@ -234,7 +234,7 @@ async fn a_barred_dead_letter_claims_no_native_queue() {
     client.publish("amq.fanout", "shop.q", "m").await;
     client.next().await;
     client.send(Method::Reject { tag: 1, requeue: false }).await;
-    until("the letter is barred", async || !tidelog_amqp::findings(cluster.broker(1).node()).is_empty()).await;
+    until("the letter is barred", async || !cluster.broker(1).amqp().findings().is_empty()).await;
 
     let mut in_shop = Client::open(cluster.broker(1), &cluster.admin, "shop").await.unwrap();
     assert_eq!(in_shop.count("q").await, Ok(0));
@@ -272,7 +272,7 @@ async fn a_rule_for_a_queue_of_another_virtual_host_lets_no_dead_letter_in() {
         client.publish("", name, "m").await;
         client.next().await;
         client.send(Method::Reject { tag, requeue: false }).await;
-        let findings = || tidelog_amqp::findings(cluster.broker(1).node());
+        let findings = || cluster.broker(1).amqp().findings();
         until("the letter is barred", async || findings().iter().any(|it| it.group == Some(format!("shop.{name}"))))
             .await;
     }
@@ -290,6 +290,6 @@ async fn an_exclusive_queue_checks_each_dead_letter_to_the_default_exchange() {
     client.next().await;
     cluster.brokers.allow(&format!("{ALL}, deny write topic:dead")).await;
     client.send(Method::Reject { tag: 1, requeue: false }).await;
-    until("the letter is barred", async || !tidelog_amqp::findings(cluster.broker(1).node()).is_empty()).await;
+    until("the letter is barred", async || !cluster.broker(1).amqp().findings().is_empty()).await;
     assert_eq!(client.count("dead").await, Ok(0));
 }

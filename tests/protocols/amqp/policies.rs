@@ -90,7 +90,7 @@ async fn a_policy_does_not_borrow_the_rights_of_an_owner() {
     assert_eq!(cluster.manage(&cluster.ana, "PUT", POLICY, policy).await.0, 201);
     for name in ["w1", "w2"] {
         reject(&mut admin, name, "m").await;
-        let findings = || tidelog_amqp::findings(cluster.broker(1).node());
+        let findings = || cluster.broker(1).amqp().findings();
         until("the letter is barred", async || findings().iter().any(|it| it.group.as_deref() == Some(name))).await;
     }
     assert_eq!(admin.count("native").await, Ok(0));
@@ -107,7 +107,7 @@ async fn a_policy_takes_no_topic_of_another_protocol() {
     client.run(&[delete("w")]).await;
     assert_eq!(set(&cluster, "", definition).await, 201);
     client.run(&[queue("w", "", &[])]).await;
-    assert!(tidelog_amqp::findings(cluster.broker(1).node())[0].message.contains("w.dlq was not created"));
+    assert!(cluster.broker(1).amqp().findings()[0].message.contains("w.dlq was not created"));
     assert!(
         cluster.state().queues().all(|it| it.dead_letter_topic.is_none() && it.configs.policy().length_max.is_none())
     );

@@ -138,7 +138,7 @@ async fn a_virtual_host_grants_nothing_of_other_protocols_and_yields_to_a_denial
     }
     client.run(&[queue("r", "", &[to_native[0], to_native[2]]), bind("r", "payroll", "")]).await;
     client.publish("payroll", "native", "letter").await;
-    until("the letter is withheld", async || !tidelog_amqp::findings(cluster.broker(1).node()).is_empty()).await;
+    until("the letter is withheld", async || !cluster.broker(1).amqp().findings().is_empty()).await;
     assert_eq!(cluster.records("payroll").await, []);
     cluster.brokers.allow("all vhost:shop").await;
     assert_eq!(client.answer().await, Err(530));

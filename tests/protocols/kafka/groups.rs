@@ -152,15 +152,15 @@ async fn one_measurement_finds_the_lag_of_thousands_of_offsets() {
     }
     // After a restart, the groups are not measured yet. The periodic measurement may come between these two steps.
     let is_unknown = || {
-        *broker.node().lags() = GroupLags::default();
-        unknown_count(broker.node()) == 105
+        *broker.services().lags.lock() = GroupLags::default();
+        unknown_count(broker.node(), &broker.services().lags) == 105
     };
     assert!(is_unknown() || is_unknown());
     // The second measurement takes the append times from the first.
     for _ in 0..2 {
-        compute_lags(broker.node()).await;
-        let lags = Vec::from_iter(broker.node().lags().known().map(|(id, lag)| (id.to_string(), *lag)));
-        assert_eq!((lags.len(), unknown_count(broker.node())), (105, 0));
+        compute_lags(broker.node(), &broker.services().lags).await;
+        let lags = Vec::from_iter(broker.services().lags.lock().known().map(|(id, lag)| (id.to_string(), *lag)));
+        assert_eq!((lags.len(), unknown_count(broker.node(), &broker.services().lags)), (105, 0));
         for (id, lag) in lags {
             assert!(lag.records == 4 - id[1..].parse::<u64>().unwrap() % 4 && lag.age_ms > 0, "{id}: {lag:?}");
         }

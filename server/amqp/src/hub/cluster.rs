@@ -15,6 +15,7 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::api::grpc::Method;
 use tidelog_proto::api::peer::{RelayRequest, RelayResponse, amqp_client};
 use tidelog_proto::api::v1::{self, broker_client, list_offsets_query, list_offsets_result};
+use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use tidelog_proto::security::AccessMode;
 use tidelog_raft::metadata::security::Security;
@@ -26,12 +27,9 @@ use crate::errors::{PATIENCE, unavailable};
 use crate::topology::names;
 use crate::wire::fault::{Result, ensure, fault};
 
-/// The largest `batch_bytes_max` of a topic.
-const BATCH_BYTES_MAX: u32 = 17_760_256;
-
 /// The buffer never fills, so that a queue without a leader stops no other. Connections limit what they publish.
 pub(super) const PRODUCER: ProducerSettings = ProducerSettings {
-    batch_bytes_max: BATCH_BYTES_MAX,
+    batch_bytes_max: TOPIC_BATCH_BYTES_MAX,
     buffer_bytes: u32::MAX as usize,
     delivery_timeout: PATIENCE,
     when_full: WhenFull::Retry,

@@ -16,8 +16,10 @@ use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::TopicId;
+use tidelog_proto::security::Name;
 
 use super::Hub;
+use super::HubHandle;
 use super::log::{self, TopologyLog};
 use super::storage::Phase;
 use crate::errors::Retries;
@@ -31,9 +33,7 @@ const WRITES_MAX: usize = 1000;
 /// Entries, each after those that it refers to.
 type Entries = Vec<(Id, Entry)>;
 
-pub(crate) struct Saved;
-
-impl AmqpTopology for Saved {
+impl AmqpTopology for HubHandle {
     fn save(&self, latest: &LatestRecords) -> Bytes {
         let mut bytes = Vec::new();
         for (id, entry) in lasting(latest) {
@@ -53,7 +53,11 @@ impl AmqpTopology for Saved {
         entries.iter().filter(|(_, entry)| entry.kind() == Kind::Queue).filter_map(stored).collect()
     }
 
-    fn import<'a>(&self, node: &'a Node, import: Import) -> BoxFuture<'a, Result<Imported, v1::Error>> {
+    fn check_mirror_deletion<'a>(&'a self, node: &'a Node, mirror: &'a Name) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { self.check_deletion(node, mirror).await.map_err(|fault| fault.reason().to_owned()) })
+    }
+
+    fn import<'a>(&'a self, node: &'a Node, import: Import) -> BoxFuture<'a, Result<Imported, v1::Error>> {
         Box::pin(async move {
             let mut entries =
                 decode(import.saved.clone()).ok_or_else(|| refused("the saved AMQP topology cannot be decoded"))?;
@@ -67,7 +71,7 @@ impl AmqpTopology for Saved {
             } else if node.metadata.state().borrow().topic_by_name(&log::name()).is_none() {
                 return Ok(Imported { count, lost_queues });
             }
-            let hub = started(node).await.map_err(passing)?;
+            let hub = started(self).await.map_err(passing)?;
             if import.mode == ImportMode::Replace {
                 let removals = replaced(&hub, &entries);
                 write_all(&hub.log, removals).await.map_err(passing)?;
@@ -135,10 +139,10 @@ async fn write_all(log: &TopologyLog, changes: Vec<Change>) -> Result<()> {
 }
 
 /// Returns the hub, which starts once the topic exists, with all of the topology.
-async fn started(node: &Node) -> Result<Arc<Hub>> {
+async fn started(handle: &HubHandle) -> Result<Arc<Hub>> {
     let retries = Retries::new();
     loop {
-        if let Some(hub) = Hub::of(node) {
+        if let Some(hub) = handle.get() {
             return hub.log.catch_up().await.map(|()| hub);
         }
         let starting = fault!(Unavailable, "the AMQP listener is starting");

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::SeekGroup;
 use tidelog_broker::access::permit::Permit;
+use tidelog_broker::queue_manager::{Management, QueueManager};
 use tidelog_broker::queues::SpareHistory;
 use tidelog_broker::queues::calls::definition::{delete_queue, put_queue};
-use tidelog_broker::queues::managed::{Management, QueueManager};
 use tidelog_client::QueueListing;
 use tidelog_link::{MemberPermits, ProxyMember};
 use tidelog_proto::api::TopicSelector;
@@ -389,7 +389,7 @@ impl QueueStorage {
 
     /// Lets retention find the topics that were created for queues.
     pub(super) fn offer_history(self: &Arc<Self>) {
-        self.cluster.node().queues().spare_history.get_or_init(|| Box::new(OwnTopics(Arc::downgrade(self))));
+        self.cluster.home().queues.spare_history.get_or_init(|| Box::new(OwnTopics(Arc::downgrade(self))));
     }
 
     /// Returns the topics that a declaration has created so far. Another client may have taken a name first, which the

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use tidelog_broker::access::gate::{Gate, Requirement};
 use tidelog_broker::connections::origin::Origin;
-use tidelog_broker::data_plane::DataPlane;
 use tidelog_proto::security::host::{host_name, is_allowed_host};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -26,8 +25,9 @@ const CALLS_MAX: usize = 64;
 
 const HTTP: Protocol = Protocol { call: management::CALL, secure_scheme: "https" };
 
-/// The way to the listener, as an extension of the data plane.
-pub(super) struct Api {
+/// Passes the calls of the HTTP port to the listener.
+#[derive(Clone, Debug)]
+pub struct ManagementApi {
     server: mpsc::UnboundedSender<Accepted>,
     places: Arc<Semaphore>,
 }
@@ -41,9 +41,14 @@ pub(super) struct Waiting {
 }
 
 /// Answers a request below `/api/`. The port has checked that it has TLS if the broker requires that.
-pub async fn manage(plane: &DataPlane, origin: &Arc<Origin>, request: http::Request<Bytes>) -> Response<Bytes> {
-    let Reply { status, body, location } = match check_allowed(&plane.gate, &request) {
-        Ok(()) => call(plane, origin, request).await.unwrap_or_else(|fault| Reply::refusal(&fault)),
+pub async fn manage(
+    api: &ManagementApi,
+    gate: &Arc<Gate>,
+    origin: &Arc<Origin>,
+    request: http::Request<Bytes>,
+) -> Response<Bytes> {
+    let Reply { status, body, location } = match check_allowed(gate, &request) {
+        Ok(()) => call(api, gate, origin, request).await.unwrap_or_else(|fault| Reply::refusal(&fault)),
         Err(fault) => Reply { status: StatusCode::FORBIDDEN, ..Reply::refusal(&fault) },
     };
     let mut response = Response::new(body);
@@ -61,7 +66,7 @@ pub async fn manage(plane: &DataPlane, origin: &Arc<Origin>, request: http::Requ
     response
 }
 
-impl Api {
+impl ManagementApi {
     pub(super) fn new(server: mpsc::UnboundedSender<Accepted>) -> Self {
         Self { server, places: Arc::new(Semaphore::new(CALLS_MAX)) }
     }
@@ -91,10 +96,14 @@ fn check_allowed(gate: &Gate, request: &http::Request<Bytes>) -> Result<()> {
     Ok(())
 }
 
-async fn call(plane: &DataPlane, origin: &Arc<Origin>, request: http::Request<Bytes>) -> Result<Reply> {
-    let api = plane.extensions.get::<Api>().ok_or_else(|| unavailable("the broker is starting"))?;
+async fn call(
+    api: &ManagementApi,
+    gate: &Arc<Gate>,
+    origin: &Arc<Origin>,
+    request: http::Request<Bytes>,
+) -> Result<Reply> {
     let (head, body) = request.into_parts();
-    let rights = log_in(&plane.gate, origin, &head.headers).await?;
+    let rights = log_in(gate, origin, &head.headers).await?;
     let _place = Arc::clone(&api.places).acquire_owned().await.map_err(unavailable)?;
     let target = head.uri.path_and_query().map_or_default(ToString::to_string);
     let request = Request { method: head.method.to_string(), target, body };

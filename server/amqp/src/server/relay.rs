@@ -1,16 +1,14 @@
 //! Serves the calls of the AMQP listeners of other brokers.
 
-use std::sync::{Arc, OnceLock, Weak};
-
 use tidelog_proto::api::peer::amqp_server::Amqp;
 use tidelog_proto::api::peer::{RelayRequest, RelayResponse};
 use tonic::{Request, Response, Status};
 
-use crate::hub::Hub;
+use crate::hub::HubHandle;
 
 /// The gRPC service `tidelog.peer.v1.Amqp`. The hub starts when the cluster first uses AMQP.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct RelayService(pub(crate) Arc<OnceLock<Weak<Hub>>>);
+#[derive(Debug)]
+pub(crate) struct RelayService(pub(crate) HubHandle);
 
 #[tonic::async_trait]
 impl Amqp for RelayService {
@@ -20,7 +18,7 @@ impl Amqp for RelayService {
             return Err(Status::invalid_argument("request_id is missing"));
         }
         // Without a hub, this broker has no connection and no queue. It reads the topology before its first.
-        let Some(hub) = self.0.get().and_then(Weak::upgrade) else { return Ok(Response::new(Default::default())) };
+        let Some(hub) = self.0.get() else { return Ok(Response::new(Default::default())) };
         if !request.messages.is_empty() {
             return Ok(Response::new(hub.relay.receive(request)));
         }

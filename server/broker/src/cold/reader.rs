@@ -13,6 +13,7 @@ use super::bucket::Bucket;
 use super::cache::{Cache, Content, Key, Piece, Presence};
 use super::chunk::{ColdChunk, parse};
 use super::error::ColdError;
+use super::faults::Faults;
 use super::shares::{Share, Shares};
 use crate::blocking_pool::BlockingPool;
 use crate::metrics::Metrics;
@@ -37,6 +38,7 @@ const FOOTER_GROWTH: u64 = 4;
 #[derive(Debug)]
 pub struct ColdReader {
     pub bucket: Bucket,
+    pub(crate) faults: Faults,
     cache: Arc<Cache>,
     shares: Arc<Shares>,
     /// Verifies the chunks, which would otherwise delay the producers on an async worker.
@@ -62,7 +64,13 @@ enum MissingFooter {
 impl ColdReader {
     pub(crate) fn new(cache_bytes: u64, pool: BlockingPool, metrics: &Metrics) -> Arc<Self> {
         let cache = Cache::new(cache_bytes);
-        Arc::new(Self { bucket: Bucket::new(metrics), cache, shares: Shares::new(cache_bytes), pool })
+        Arc::new(Self {
+            bucket: Bucket::new(metrics),
+            faults: Faults::default(),
+            cache,
+            shares: Shares::new(cache_bytes),
+            pool,
+        })
     }
 
     /// Returns the share of a new consumer. It takes nothing from the others until the consumer reads from the store.

@@ -15,6 +15,7 @@ use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{ConsumerGroup, GroupChange, GroupError, GroupOutcome, Member};
 use tokio::sync::mpsc;
 
+use super::group_lags::SharedLags;
 use super::member::{Answers, Membership, Subscription, coordinate_error};
 use super::offsets::{check_readable, committed, described, group_id, id_bytes, partitions, topic_partitions};
 use super::{Groups, consumer_protocol};
@@ -72,6 +73,7 @@ pub async fn describe_group(
 
 pub async fn list_groups(
     node: &Node,
+    lags: &SharedLags,
     access: Access,
     request: v1::ListGroupsRequest,
 ) -> Result<v1::ListGroupsResponse, CallError> {
@@ -89,7 +91,7 @@ pub async fn list_groups(
         active += 1;
         groups.coordinator.look(|state| {
             listed.extend(state.groups().map(|(group_id, group)| {
-                let lag = node.lags().of(group_id);
+                let lag = lags.lock().of(group_id);
                 v1::GroupListing {
                     group_id: group_id.to_string(),
                     member_count: u32::try_from(group.member_count()).unwrap_or(u32::MAX),

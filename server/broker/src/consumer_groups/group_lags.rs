@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::GroupId;
 use tokio::time::Instant;
-
-use crate::replicas::Node;
 
 /// The lag of a group: the records that follow its committed offsets and are still in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,12 +41,8 @@ pub struct GroupLags {
 /// When the first record at or after an offset of a partition was appended; `None` if compaction has left no record.
 pub(super) type AppendTimes = BTreeMap<(LogIdentity, u64), Option<i64>>;
 
-impl Node {
-    /// Locks the lags of the groups that this broker coordinates.
-    pub fn lags(&self) -> MutexGuard<'_, GroupLags> {
-        self.plane.extensions.get_or_init(Mutex::default).lock()
-    }
-}
+/// The latest measurement, which lists, metrics and alerts read.
+pub type SharedLags = Mutex<GroupLags>;
 
 impl GroupLags {
     /// Returns how old the lags are.

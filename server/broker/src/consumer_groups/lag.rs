@@ -16,6 +16,7 @@ use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::coordinator::ConsumerGroup;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
+use super::group_lags::SharedLags;
 use super::group_lags::{AppendTimes, GroupLag, GroupLags, LagResult};
 use crate::replicas::Node;
 
@@ -49,17 +50,17 @@ struct Reported {
 type Committed = BTreeMap<LogIdentity, BTreeSet<u64>>;
 
 /// Computes the lag periodically.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>, latest: Arc<SharedLags>) {
     let mut ticks = interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        compute_lags(&node).await;
+        compute_lags(&node, &latest).await;
     }
 }
 
 /// Measures the lag of all groups that this broker coordinates.
-pub async fn compute_lags(node: &Node) {
+pub async fn compute_lags(node: &Node, latest: &SharedLags) {
     let (started, groups, metadata) = (Instant::now(), coordinated(node), node.metadata.state().borrow().clone());
     // The committed offsets of a deleted topic will be deleted soon.
     let exists = |partition: &LogIdentity| metadata.topic(partition.topic_id).is_some();
@@ -73,7 +74,7 @@ pub async fn compute_lags(node: &Node) {
             by_leader.entry(leader).or_default().insert(partition, offsets);
         }
     }
-    let (earlier, mut reported) = (std::mem::take(&mut node.lags().appended_ms), Reported::default());
+    let (earlier, mut reported) = (std::mem::take(&mut latest.lock().appended_ms), Reported::default());
     let asked = Vec::from_iter(by_leader.iter().map(|(leader, committed)| ask(node, *leader, committed, &earlier)));
     for answer in join_all(asked).await {
         reported.ranges.extend(answer.ranges);
@@ -98,7 +99,7 @@ pub async fn compute_lags(node: &Node) {
         }
         results.insert(group_id, result);
     }
-    let mut lags = node.lags();
+    let mut lags = latest.lock();
     for (group_id, result) in results.iter_mut().filter(|(_, result)| !result.is_known) {
         result.lag = lags.results.get(group_id).map_or_default(|last| last.lag);
     }
@@ -126,7 +127,7 @@ pub(crate) fn group_count(node: &Node) -> usize {
 }
 
 /// Counts the groups that this broker coordinates, and whose lag is unknown or not measured yet.
-pub fn unknown_count(node: &Node) -> usize {
+pub fn unknown_count(node: &Node, latest: &SharedLags) -> usize {
     let mut committing = Vec::new();
     for groups in node.all_groups() {
         groups.coordinator.look(|state| {
@@ -134,7 +135,7 @@ pub fn unknown_count(node: &Node) -> usize {
             committing.extend(with_offsets.map(|(group_id, _)| group_id.clone()));
         });
     }
-    let lags = node.lags();
+    let lags = latest.lock();
     committing.iter().filter(|group_id| lags.of(group_id).is_none()).count()
 }
 

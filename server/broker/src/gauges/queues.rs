@@ -10,8 +10,8 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_proto::api::v1::QueuePartition;
 
+use crate::queues::QueueTasks;
 use crate::queues::Report;
-use crate::replicas::Node;
 
 /// Extracts the samples of one metric from a queue's report. Each sample is a label value, such as a record state, and
 /// a number.
@@ -55,12 +55,12 @@ const METRICS: [(&str, MetricType, Option<&str>, &str, Values); 8] = [
 ];
 
 #[derive(Debug)]
-pub(super) struct QueueMetrics(pub(super) Weak<Node>);
+pub(super) struct QueueMetrics(pub(super) Weak<QueueTasks>);
 
 impl Collector for QueueMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let Some(node) = self.0.upgrade() else { return Ok(()) };
-        let reports = node.queues().reports.lock();
+        let Some(tasks) = self.0.upgrade() else { return Ok(()) };
+        let reports = tasks.reports.lock();
         for (name, kind, label, help, values) in METRICS {
             let mut encoder = encoder.encode_descriptor(name, help, None, kind)?;
             for (queue, report) in &*reports {

@@ -14,8 +14,7 @@ use super::first_resting;
 use crate::connections::in_flight::{BytesInFlight, InFlightBudget, batch_cost};
 use crate::partitions::hosted::HostedPartition;
 use crate::produce::admission::Refusal;
-use crate::queues::retention::{QueueHolds, first_held};
-use crate::replicas::feature::Feature as _;
+use crate::queues::retention::{first_held, first_held_against_compaction};
 use crate::replicas::{Node, disks};
 
 /// How much one read of the copy returns.
@@ -99,7 +98,7 @@ impl Target {
         // As in retention, only a queue with `on_disk_low=hold` keeps a disk full.
         let is_full = disks::is_full_for_majority(node, self.group.identity());
         let running =
-            if is_full { QueueHolds.uncompacted_from(node, &self.group) } else { first_held(node, &self.group) };
+            if is_full { first_held_against_compaction(node, &self.group) } else { first_held(node, &self.group) };
         let held = resting.into_iter().chain(running);
         Some(held.fold(wanted, Offset::min)).filter(|allowed| *allowed > start)
     }

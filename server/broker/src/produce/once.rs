@@ -23,7 +23,7 @@ use crate::cold::{ColdChunk, ReadFailure};
 use crate::data_plane::DataPlane;
 use crate::fetch::locate::{log_error, read_error};
 use crate::partitions::hosted::HostedPartition;
-use crate::partitions::write_ids::{InFlight, Total, WINDOW, WriteId, WriteIds};
+use crate::partitions::write_ids::{InFlight, WINDOW, WriteId, WriteIds};
 
 /// A leader loads the IDs of only as many segments as hold this much.
 const LOADED_BYTES: u64 = 1024 * 1024 * 1024;
@@ -105,7 +105,7 @@ async fn current_ids<'a>(
     partition: &Arc<HostedPartition>,
     slot: &'a mut Option<Box<WriteIds>>,
 ) -> Result<&'a mut WriteIds, Box<v1::Error>> {
-    let empty = |epoch| WriteIds::new(epoch, plane.extensions.get_or_init(Total::default).clone());
+    let empty = |epoch| WriteIds::new(epoch, plane.write_id_total.clone());
     let ids = slot.get_or_insert_with(|| {
         tokio::spawn(expire(Arc::downgrade(partition)));
         Box::new(empty(partition.log().leadership().borrow().epoch))

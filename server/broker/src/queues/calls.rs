@@ -8,7 +8,6 @@ pub mod records;
 pub mod saved;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::TryStreamExt as _;
 use futures_util::stream::poll_fn;
@@ -21,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use self::definition::{readable, task, unknown};
 use self::joining::Joiner;
 use self::quota::StoreQuota;
-use super::commands::{Command, report};
+use super::commands::{Command, QueueTasks, report};
 use super::members::{Answers, StreamId};
 use crate::access::Access;
 use crate::access::permission::{DescribeGroup, ReadGroup, ReadTopic};
@@ -39,25 +38,18 @@ const RECORDS_MAX: u64 = 100_000;
 /// Maximum length of a client ID. It is limited because `DescribeQueue` responses list the client ID of every member.
 pub(super) const CLIENT_ID_BYTES_MAX: usize = 1024;
 
-/// The number of the last stream.
-#[derive(Default)]
-struct LastStream(AtomicU64);
-
-pub(super) fn next_stream(node: &Node) -> StreamId {
-    StreamId(node.plane.extensions.get_or_init(LastStream::default).0.fetch_add(1, Ordering::Relaxed) + 1)
-}
-
 /// Serves the stream of a member.
 pub fn consume(
     node: Arc<Node>,
+    tasks: Arc<QueueTasks>,
     access: Access,
     requests: CallStream<v1::ConsumeRequest>,
 ) -> CallStream<v1::ConsumeResponse> {
     let (answers, mut receiver) = mpsc::unbounded_channel();
-    let stream = next_stream(&node);
+    let stream = tasks.next_stream();
     // Serve the stream in a separate task, which outlives the call and so can report that the client has disconnected.
     tokio::spawn(async move {
-        if let Err(error) = serve(node, access, requests, stream, &answers).await {
+        if let Err(error) = serve(node, &tasks, access, requests, stream, &answers).await {
             drop(answers.send(Err(error)));
         }
     });
@@ -66,16 +58,19 @@ pub fn consume(
 
 pub async fn describe(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::DescribeQueueRequest,
 ) -> Result<v1::DescribeQueueResponse, CallError> {
-    let report = report(&task::<DescribeGroup>(node, access, &request.name).await?.1, &node.plane.blocking).await;
+    let report =
+        report(&task::<DescribeGroup>(node, tasks, access, &request.name).await?.1, &node.plane.blocking).await;
     report.map(|report| report.described).ok_or_else(reply_error::shutting_down)
 }
 
 /// Serves one stream of a member.
 async fn serve(
     node: Arc<Node>,
+    tasks: &QueueTasks,
     access: Access,
     mut requests: CallStream<v1::ConsumeRequest>,
     stream: StreamId,
@@ -100,7 +95,7 @@ async fn serve(
             node.plane.check_third_version("a detached member")?;
         }
         check_count(open.acquired.iter().map(|acquired| acquired.count))?;
-        let (found, task, mut permit) = task::<ReadGroup>(&node, &access, &open.queue).await?;
+        let (found, task, mut permit) = task::<ReadGroup>(&node, tasks, &access, &open.queue).await?;
         let mut topic = readable::<ReadTopic>(&node, &access, &found)?;
         let revoked = access.until(move |access| {
             access.renew(&mut permit)?;

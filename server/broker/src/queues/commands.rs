@@ -1,13 +1,13 @@
 //! The interface of a queue's task: its commands and reports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tidelog_proto::api::v1;
 use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::{Offset, PartitionId, RaftIndex, TopicId};
-use tidelog_raft::metadata::{MetadataState, Queue};
+use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -19,7 +19,6 @@ use super::partition::LedPartition;
 use super::reader::RecordReader;
 use crate::blocking_pool::BlockingPool;
 use crate::finding::Finding;
-use crate::replicas::Node;
 
 /// A command to the task of a queue.
 pub enum Command {
@@ -97,22 +96,12 @@ pub struct QueueTasks {
     pub(super) changed: Mutex<BTreeSet<GroupId>>,
     /// Wakes the monitor when `changed` gets an entry.
     pub(super) has_changed: Notify,
-    /// The queues of each topic, and the metadata version of that index.
-    by_topic: Mutex<(RaftIndex, QueuesByTopic)>,
+    last_stream: AtomicU64,
 }
 
 /// The topics that keep settled records only while their disks have room.
 pub trait SpareHistory: std::fmt::Debug + Send + Sync {
     fn list(&self) -> Vec<TopicId>;
-}
-
-type QueuesByTopic = BTreeMap<TopicId, Vec<Arc<Queue>>>;
-
-impl Node {
-    /// Returns the tasks of the queues on this broker.
-    pub fn queues(&self) -> &QueueTasks {
-        self.plane.extensions.get_or_init(QueueTasks::default)
-    }
 }
 
 impl QueueTasks {
@@ -122,14 +111,9 @@ impl QueueTasks {
         self.has_changed.notify_one();
     }
 
-    /// Returns the queues of a topic. Only the first call for a version of the metadata looks at all queues.
-    pub(super) fn of_topic(&self, metadata: &MetadataState, topic_id: TopicId) -> Vec<Arc<Queue>> {
-        let (version, by_topic) = &mut *self.by_topic.lock();
-        if std::mem::replace(version, metadata.metadata_version()) != metadata.metadata_version() {
-            by_topic.clear();
-            metadata.queues().for_each(|queue| by_topic.entry(queue.topic_id).or_default().push(Arc::clone(queue)));
-        }
-        by_topic.get(&topic_id).cloned().unwrap_or_default()
+    /// Returns the ID for the stream of a new member.
+    pub(super) fn next_stream(&self) -> StreamId {
+        StreamId(self.last_stream.fetch_add(1, Ordering::Relaxed) + 1)
     }
 }
 

@@ -1,13 +1,12 @@
 //! Collects the reports of all queues for metrics and alerts.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 
-use super::commands::{Report, report};
+use super::commands::{QueueTasks, Report, report};
 use crate::finding::{AlertRule, Finding};
 use crate::replicas::Node;
 
@@ -18,8 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const MISSED_ALERT: Duration = Duration::from_secs(15 * 60);
 
 /// Periodically collects fresh reports from the queues that have changed. Sleeps while all queues are idle.
-pub(super) async fn run(node: &Arc<Node>) {
-    let queues = node.queues();
+pub(super) async fn run(node: &Node, queues: &QueueTasks) {
     loop {
         queues.has_changed.notified().await;
         let changed = std::mem::take(&mut *queues.changed.lock());

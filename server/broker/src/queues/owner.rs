@@ -19,7 +19,6 @@ use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::security::{Roles, Security};
 use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, QueueOwner, Schedule};
 
-use super::managed::manager;
 use crate::access::Access;
 use crate::access::gate::Requirement;
 use crate::access::identity::{Credential, Identity};
@@ -45,7 +44,7 @@ pub(crate) fn suspension(node: &Node, state: &MetadataState, queue: &Queue) -> O
 pub fn lacking(node: &Node, state: &MetadataState, queue: &Queue) -> Option<String> {
     let owner = queue.owner.as_ref()?;
     let reason = Topics::of(state, queue)?.lacking(state.security(), owner, None)?;
-    let is_self_contained = manager(node).is_some_and(|manager| manager.is_self_contained(queue));
+    let is_self_contained = node.queue_manager().is_some_and(|manager| manager.is_self_contained(queue));
     (!is_self_contained).then_some(reason)
 }
 

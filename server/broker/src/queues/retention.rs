@@ -20,14 +20,13 @@ use tidelog_raft::{Group, Hold, ReplicatedLog as _, RunningTime, WholeLog};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::commands::Command;
+use super::commands::{Command, QueueTasks};
 use super::dispatcher::CleanUp;
 use super::history::first_entry_since;
 use super::holds;
 use super::partition::{LedPartition, Waiter};
 use super::record::millis;
 use super::starts;
-use crate::produce::reserve;
 use crate::replicas::clean_up::by_the_clock;
 use crate::replicas::feature::Feature;
 use crate::replicas::{Node, disks};
@@ -77,7 +76,7 @@ struct Verdict {
 
 /// Holds what queues still need against retention and compaction, and rewinds them after a recovery.
 #[derive(Debug)]
-pub(crate) struct QueueHolds;
+pub(crate) struct QueueHolds(pub(crate) Arc<QueueTasks>);
 
 impl Feature for QueueHolds {
     fn recover<'a>(&self, node: &'a Node, group: &'a Group) -> Option<BoxFuture<'a, io::Result<()>>> {
@@ -85,34 +84,36 @@ impl Feature for QueueHolds {
     }
 
     fn hold<'a>(
-        &self,
+        &'a self,
         node: &'a Node,
         group: &'a Group,
         config: &'a LogConfig,
         now: Option<&'a RunningTime>,
     ) -> Option<BoxFuture<'a, Hold>> {
-        Some(Box::pin(hold(node, group, config, now)))
+        Some(Box::pin(hold(node, &self.0, group, config, now)))
     }
 
-    /// Only a queue with `on_disk_low=hold` holds records against compaction. A config file can enable that unchecked.
     fn uncompacted_from(&self, node: &Node, group: &Group) -> Option<Offset> {
-        let metadata = node.metadata.state().borrow().clone();
-        let queues = node.queues().of_topic(&metadata, group.identity().topic_id);
-        let holding = queues.iter().filter(|queue| queue.configs.hold_on_low_disk());
-        holding.map(|queue| Needs::of_queue(group, queue).unsettled).min()
+        first_held_against_compaction(node, group)
     }
 
-    fn maintain<'a>(&self, node: &'a Node) -> Option<BoxFuture<'a, ()>> {
-        reserve::end_loans(&node.plane);
-        Some(Box::pin(drop_spare_history(node)))
+    fn maintain<'a>(&'a self, node: &'a Node) -> Option<BoxFuture<'a, ()>> {
+        node.plane.disk_reserve.lock().end_loans();
+        Some(Box::pin(drop_spare_history(node, &self.0)))
     }
 }
 
 /// Returns the oldest offset and log entry that a partition's queues still need. Retention must keep both. Also asks
 /// each queue to evict records held for too long.
-pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now: Option<&RunningTime>) -> Hold {
+pub async fn hold(
+    node: &Node,
+    tasks: &QueueTasks,
+    group: &Group,
+    config: &LogConfig,
+    now: Option<&RunningTime>,
+) -> Hold {
     let (identity, metadata) = (group.identity(), node.metadata.state().borrow().clone());
-    let queues = node.queues().of_topic(&metadata, identity.topic_id);
+    let queues = node.queue_index.of_topic(&metadata, identity.topic_id);
     remove_deleted(group, &queues, metadata.last_queue()).await;
     // Dead letters cannot be written to a full disk. Holding records would then never end, and would block every topic
     // on the broker. Only a queue with `on_disk_low=hold` prefers that to a loss.
@@ -121,15 +122,25 @@ pub async fn hold(node: &Node, group: &Group, config: &LogConfig, now: Option<&R
     if queues.is_empty() {
         return Hold::default();
     }
-    let held = timeout(ANSWERED_WITHIN, ask_queues(node, group, &queues, config, now)).await;
+    let held = timeout(ANSWERED_WITHIN, ask_queues(node, tasks, group, &queues, config, now)).await;
     held.ok().flatten().unwrap_or(Hold { offset: Some(Offset::ZERO), index: Some(RaftIndex::ZERO) })
 }
 
 /// Returns the first record that a queue of the partition holds against retention.
 pub(crate) fn first_held(node: &Node, group: &Group) -> Option<Offset> {
     let metadata = node.metadata.state().borrow().clone();
-    let queues = node.queues().of_topic(&metadata, group.identity().topic_id);
+    let queues = node.queue_index.of_topic(&metadata, group.identity().topic_id);
     let holding = queues.iter().filter(|queue| !queue.configs.retention_hold().is_zero());
+    holding.map(|queue| Needs::of_queue(group, queue).unsettled).min()
+}
+
+/// Returns the first record that compaction must leave alone.
+///
+/// Only a queue with `on_disk_low=hold` holds records against compaction. A config file can enable that unchecked.
+pub(crate) fn first_held_against_compaction(node: &Node, group: &Group) -> Option<Offset> {
+    let metadata = node.metadata.state().borrow().clone();
+    let queues = node.queue_index.of_topic(&metadata, group.identity().topic_id);
+    let holding = queues.iter().filter(|queue| queue.configs.hold_on_low_disk());
     holding.map(|queue| Needs::of_queue(group, queue).unsettled).min()
 }
 
@@ -147,14 +158,14 @@ fn offloads(node: &Node, identity: LogIdentity) -> bool {
 
 /// Deletes the settled records of topics that keep them only while there is room, if a disk of theirs is full. A disk
 /// that is only low is no reason, because a consumer group may still want them.
-async fn drop_spare_history(node: &Node) {
-    let Some(topics) = node.queues().spare_history.get() else { return };
+async fn drop_spare_history(node: &Node, tasks: &QueueTasks) {
+    let Some(topics) = tasks.spare_history.get() else { return };
     let Some(now) = node.clock().running() else { return };
     let metadata = node.metadata.state().borrow().clone();
     let mut full = Vec::new();
     for topic in topics.list().into_iter().filter_map(|id| metadata.topic(id)) {
         // Any other queue would give up its unsettled records too.
-        let queues = node.queues().of_topic(&metadata, topic.id);
+        let queues = node.queue_index.of_topic(&metadata, topic.id);
         let holds_all =
             |queue: &Arc<Queue>| queue.configs.hold_on_low_disk() && queue.configs.retention_hold() == holds::LONGEST;
         if queues.is_empty() || !queues.iter().all(holds_all) || holds::limit(node, topic) != Some(holds::LONGEST) {
@@ -165,15 +176,15 @@ async fn drop_spare_history(node: &Node) {
             identities.filter(|identity| disks::is_full_for_any(node, *identity) && !offloads(node, *identity)),
         );
     }
-    stream::iter(full).for_each_concurrent(DROPPING_MAX, |identity| drop_settled(node, identity, &now)).await;
+    stream::iter(full).for_each_concurrent(DROPPING_MAX, |identity| drop_settled(node, tasks, identity, &now)).await;
 }
 
 /// Deletes all records that the queues of a partition do not hold, if this broker leads it.
-async fn drop_settled(node: &Node, identity: LogIdentity, now: &RunningTime) {
+async fn drop_settled(node: &Node, tasks: &QueueTasks, identity: LogIdentity, now: &RunningTime) {
     let open = node.partitions().get(&identity).cloned();
     let Some(open) = open.filter(|open| open.group.leadership().borrow().is_serving) else { return };
     let config = LogConfig { retention_bytes: Some(0), ..open.hosted.settings().log_config(&LogConfig::default()) };
-    let held = hold(node, &open.group, &config, Some(now)).await;
+    let held = hold(node, tasks, &open.group, &config, Some(now)).await;
     if let Err(error) = open.group.apply_retention(&by_the_clock(&config, now), now.now_ms(), held).await {
         tracing::warn!(partition = %identity, %error, "failed to delete settled records, will retry");
     }
@@ -182,6 +193,7 @@ async fn drop_settled(node: &Node, identity: LogIdentity, now: &RunningTime) {
 /// Asks each queue what it needs. Returns `None` if a queue's task does not answer, as during a leader change.
 async fn ask_queues(
     node: &Node,
+    tasks: &QueueTasks,
     group: &Group,
     queues: &[Arc<Queue>],
     config: &LogConfig,
@@ -218,7 +230,7 @@ async fn ask_queues(
     let is_overdue = judged.iter().any(|(verdict, ..)| verdict.is_overdue);
     // Records in a failing store cannot be copied, and take no disk.
     let can_copy = is_serving && !is_unreadable;
-    let is_grace_over = node.queues().overdue.note(group.identity(), is_overdue && can_copy, &now);
+    let is_grace_over = tasks.overdue.note(group.identity(), is_overdue && can_copy, &now);
     for (verdict, ..) in &mut judged {
         if !holds::has_grace(hold_max, needs_store) || is_grace_over && verdict.is_overdue {
             verdict.end_hold();
@@ -230,7 +242,7 @@ async fn ask_queues(
     }
     let mut start = judged.iter().filter_map(|(verdict, ..)| verdict.hold.offset).fold(wanted, Offset::min);
     for (Verdict { demands, is_holding_long, .. }, queue, unsettled) in judged {
-        let task = node.queues().running.borrow().get(&queue.name).cloned()?;
+        let task = tasks.running.borrow().get(&queue.name).cloned()?;
         task.send(Command::CleanUp { partition, demands, is_holding_long }).await.ok()?;
         if start > group.log_start_offset() && start <= unsettled {
             // An operator may have reset an older record since the state was read. Block further resets, wait until the

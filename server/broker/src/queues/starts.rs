@@ -23,7 +23,7 @@ const VOTERS_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) async fn rewind(node: &Node, group: &Group) -> io::Result<()> {
     let identity = group.identity();
     let metadata = node.metadata.state().borrow().clone();
-    for queue in node.queues().of_topic(&metadata, identity.topic_id) {
+    for queue in node.queue_index.of_topic(&metadata, identity.topic_id) {
         if !starts_beyond_end(group, &queue) {
             continue;
         }

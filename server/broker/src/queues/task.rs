@@ -15,6 +15,7 @@ use tidelog_raft::{ProduceError, TransferDelay};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
+use super::commands::QueueTasks;
 use super::commands::{Command, Counters};
 use super::dispatcher::{CleanUp, Holder, Now};
 use super::members::Members;
@@ -88,6 +89,8 @@ enum Done {
 
 struct QueueTask {
     node: Arc<Node>,
+    /// What the tasks of all queues share.
+    tasks: Arc<QueueTasks>,
     queue: Arc<Queue>,
     policy: Arc<QueuePolicy>,
     metadata: watch::Receiver<MetadataState>,
@@ -117,11 +120,12 @@ struct QueueTask {
 }
 
 impl QueueTask {
-    fn new(node: Arc<Node>, queue: Arc<Queue>) -> Self {
+    fn new(node: Arc<Node>, tasks: Arc<QueueTasks>, queue: Arc<Queue>) -> Self {
         Self {
             metadata: node.metadata.state(),
             policy: Arc::new(queue.configs.policy()),
             node,
+            tasks,
             queue,
             partition_count: 0,
             led: BTreeMap::new(),

@@ -10,7 +10,7 @@ use tidelog_raft::metadata::Queue;
 use tidelog_raft::queues::RecordPhase;
 use tokio::sync::oneshot;
 
-use super::commands::Command;
+use super::commands::{Command, QueueTasks};
 use super::partition::{LedPartition, now};
 use crate::replicas::Node;
 
@@ -19,7 +19,12 @@ use crate::replicas::Node;
 ///
 /// Returns `true` once that is committed in all queues of the partition, and no accept of the transaction can follow.
 /// After `false`, the call must be repeated, possibly on another leader. May wait for a quorum without a limit.
-pub(crate) async fn end_transaction(node: &Node, partition: LogIdentity, producer_id: ProducerId) -> bool {
+pub(crate) async fn end_transaction(
+    node: &Node,
+    tasks: &QueueTasks,
+    partition: LogIdentity,
+    producer_id: ProducerId,
+) -> bool {
     let Some(open) = node.partitions().get(&partition).cloned() else { return false };
     let metadata = node.metadata.state().borrow().clone();
     let is_held = |phase| matches!(phase, RecordPhase::InTransaction { producer_id: of, .. } if of == producer_id);
@@ -28,14 +33,14 @@ pub(crate) async fn end_transaction(node: &Node, partition: LogIdentity, produce
         let mut unknown = queues.iter().filter(|(number, _)| *number > metadata.last_queue());
         unknown.any(|(_, state)| state.unsettled.values().any(|record| is_held(record.phase)))
     });
-    let queues = node.queues().of_topic(&metadata, partition.topic_id);
-    let ended = queues.iter().map(|queue| end_in(node, queue, partition.partition, producer_id));
+    let queues = node.queue_index.of_topic(&metadata, partition.topic_id);
+    let ended = queues.iter().map(|queue| end_in(tasks, queue, partition.partition, producer_id));
     !has_unknown && join_all(ended).await.iter().all(Option::is_some)
 }
 
 /// Ends a transaction in one queue. Returns `None` if the queue's task does not serve the partition throughout.
-async fn end_in(node: &Node, queue: &Queue, partition: PartitionId, producer_id: ProducerId) -> Option<()> {
-    let (task, number) = (node.queues().running.borrow().get(&queue.name).cloned()?, queue.number);
+async fn end_in(tasks: &QueueTasks, queue: &Queue, partition: PartitionId, producer_id: ProducerId) -> Option<()> {
+    let (task, number) = (tasks.running.borrow().get(&queue.name).cloned()?, queue.number);
     // The first visit may find accepts that are not committed yet.
     for _ in 0..2 {
         let (reply, visited) = oneshot::channel();

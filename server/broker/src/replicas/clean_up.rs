@@ -114,7 +114,7 @@ async fn retain(node: &Node, partition: Arc<OpenPartition>) {
         None => (LogConfig { retention_ms: None, retention_bytes: None, ..engine }, None),
     };
     let mut hold = Hold::default();
-    for feature in node.features {
+    for feature in &node.features {
         let Some(held) = feature.hold(node, &partition.group, &config, now.as_ref()) else { continue };
         let Hold { offset, index } = held.await;
         hold.offset = hold.offset.into_iter().chain(offset).min();
@@ -130,7 +130,7 @@ async fn retain(node: &Node, partition: Arc<OpenPartition>) {
 async fn apply_retention(node: &Node) {
     visit_all(node, "retention", |partition| retain(node, partition)).await;
     // Both steps are repeated by the next run if they time out.
-    for feature in node.features {
+    for feature in &node.features {
         if let Some(work) = feature.maintain(node) {
             drop(timeout(VISIT_TIMEOUT, work).await);
         }

@@ -13,8 +13,8 @@ use super::Node;
 /// State of a feature that lives as long as a replica is open.
 pub(crate) type Attachment = Box<dyn Any + Send + Sync>;
 
-/// A feature on top of replicas. Its state for the whole broker is among the extensions of the data plane.
-pub(crate) trait Feature: fmt::Debug + Sync {
+/// A feature on top of replicas. It must not hold the node, which holds it.
+pub(crate) trait Feature: fmt::Debug + Send + Sync {
     /// Returns the work that a partition needs before it accepts records, if a forced recovery may have shortened it.
     /// The partition stays closed until that work succeeds.
     fn recover<'a>(&self, _: &'a Node, _: &'a Group) -> Option<BoxFuture<'a, io::Result<()>>> {
@@ -28,7 +28,7 @@ pub(crate) trait Feature: fmt::Debug + Sync {
 
     /// Returns what retention must keep of a replica. The last argument is the time; without it, no hold may end.
     fn hold<'a>(
-        &self,
+        &'a self,
         _: &'a Node,
         _: &'a Group,
         _: &'a LogConfig,
@@ -43,7 +43,7 @@ pub(crate) trait Feature: fmt::Debug + Sync {
     }
 
     /// Returns the work that follows each run of retention. It is dropped if it takes too long.
-    fn maintain<'a>(&self, _: &'a Node) -> Option<BoxFuture<'a, ()>> {
+    fn maintain<'a>(&'a self, _: &'a Node) -> Option<BoxFuture<'a, ()>> {
         None
     }
 }

@@ -1,8 +1,8 @@
 //! The node: the state that the parts of a broker share, with its replicas and its copy of the cluster metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -22,16 +22,19 @@ use super::feature::Feature;
 use super::missing_replicas::GrowingTopics;
 use super::old_replicas::OldReplicas;
 use super::open_partition::OpenPartition;
+use super::queue_index::QueueIndex;
 use super::reach::Reach;
 use super::routing::{self, Routing};
 use super::standstills::Standstills;
 use super::status::Statuses;
+use super::unopened::Unopened;
 use crate::access::Access;
 use crate::alert_book::{AlertBook, OnDemand};
 use crate::config::BrokerConfig;
 use crate::data_plane::DataPlane;
 use crate::fetch::list_offsets::list_offsets;
 use crate::partitions::table::ClusterSnapshot;
+use crate::queue_manager::QueueManager;
 use crate::replicas::producer_ids::ProducerIds;
 
 /// How long shutdown waits for other brokers to take over leadership.
@@ -53,7 +56,7 @@ pub struct Node {
     pub described: Vec<v1::Config>,
     pub host: Host,
     pub metadata: MetadataGroup,
-    pub(super) features: &'static [&'static dyn Feature],
+    pub(super) features: Vec<Box<dyn Feature>>,
     pub plane: Arc<DataPlane>,
     pub producer_ids: ProducerIds,
     pub started_ms: i64,
@@ -68,6 +71,8 @@ pub struct Node {
     pub(super) reports: watch::Sender<Reports>,
     pub(super) routing: Routing,
     pub(super) statuses: Statuses,
+    pub(super) unopened: Unopened,
+    pub(crate) queue_index: QueueIndex,
     pub(crate) standstills: Standstills,
     /// Held while the disk is checked.
     pub(super) disk_check_turn: Arc<tokio::sync::Mutex<()>>,
@@ -95,6 +100,10 @@ pub struct Node {
     pub(crate) schedule_failures: Mutex<BTreeMap<(GroupId, String), String>>,
     /// Held while a change is derived from the current security settings.
     pub(crate) security_turn: tokio::sync::Mutex<()>,
+    /// The last version of the security settings whose consequences a protocol has stored. Empty without such a protocol.
+    pub(crate) followed_rules: OnceLock<watch::Sender<u64>>,
+    /// Set when a protocol that defines queues has started. Weak, because that protocol holds the node.
+    pub queue_manager: OnceLock<Weak<dyn QueueManager>>,
 }
 
 impl Node {
@@ -105,7 +114,7 @@ impl Node {
         described: Vec<v1::Config>,
         host: Host,
         metadata: MetadataGroup,
-        features: &'static [&'static dyn Feature],
+        features: Vec<Box<dyn Feature>>,
     ) -> Self {
         plane.gate.follow(metadata.security());
         plane.cold.bucket.follow(metadata.state());
@@ -133,6 +142,10 @@ impl Node {
             offline: Mutex::default(),
             routing: Routing::default(),
             statuses: Statuses::default(),
+            unopened: Unopened::default(),
+            queue_index: QueueIndex::default(),
+            followed_rules: OnceLock::new(),
+            queue_manager: OnceLock::new(),
             standstills: Standstills::default(),
             disk_check_turn: Arc::default(),
             reconciled: watch::Sender::new(RaftIndex::ZERO),
@@ -146,7 +159,7 @@ impl Node {
         }
     }
 
-    /// Waits until [`Node::join`] is done. Before that, most requests cannot be answered.
+    /// Waits until [`Node::join_or_found`] is done. Before that, most requests cannot be answered.
     pub async fn joined(&self) {
         // Cannot fail: `self` holds the sender.
         drop(self.joined.subscribe().wait_for(|joined| *joined).await);
@@ -180,6 +193,11 @@ impl Node {
     #[must_use]
     pub fn supervisor(&self) -> &Supervisor {
         self.peers().supervisor()
+    }
+
+    /// Returns the protocol whose clients define queues, while it runs.
+    pub(crate) fn queue_manager(&self) -> Option<Arc<dyn QueueManager>> {
+        self.queue_manager.get()?.upgrade()
     }
 
     /// Returns the defaults in force for topics and groups.

@@ -422,7 +422,7 @@ async fn recover(node: &Node, group: &Group, is_refounder: bool) -> io::Result<(
     if is_refounder && !node.host.is_founded(group.identity(), group.replica()).await? {
         node.host.note_founded(group.identity(), group.replica()).await?;
     }
-    for feature in node.features {
+    for feature in &node.features {
         if let Some(work) = feature.recover(node, group) {
             work.await?;
         }

@@ -8,8 +8,8 @@ use tidelog_raft::{GroupKind, HostError, ReplicaId, blocking};
 
 use super::{Node, seed};
 
-#[derive(Default)]
-struct Unopened {
+#[derive(Debug, Default)]
+pub(super) struct Unopened {
     /// Why each such replica has last failed.
     causes: Mutex<BTreeMap<LogIdentity, String>>,
     /// The replicas whose last attempt has found damage.
@@ -18,13 +18,9 @@ struct Unopened {
     accepted: Mutex<BTreeMap<LogIdentity, ReplicaId>>,
 }
 
-fn unopened(node: &Node) -> &Unopened {
-    node.plane.extensions.get_or_init(Unopened::default)
-}
-
 /// Notes whether an attempt to open a replica has found damage.
 pub(super) fn note_attempt(node: &Node, identity: LogIdentity, replica: ReplicaId, is_damaged: bool) {
-    let unopened = unopened(node);
+    let unopened = &node.unopened;
     let mut damaged = unopened.damaged.lock();
     if is_damaged {
         damaged.insert(identity, replica);
@@ -35,25 +31,25 @@ pub(super) fn note_attempt(node: &Node, identity: LogIdentity, replica: ReplicaI
 
 /// Returns the replica of a partition, if it stays closed because of damage.
 pub(crate) fn damaged(node: &Node, identity: LogIdentity) -> Option<ReplicaId> {
-    let replica = unopened(node).damaged.lock().get(&identity).copied();
+    let replica = node.unopened.damaged.lock().get(&identity).copied();
     replica.filter(|_| node.offline.lock().contains(&identity))
 }
 
 /// Lets the replica that continues `damaged` after a forced recovery give up what is not intact.
 pub(crate) fn accept_loss(node: &Node, identity: LogIdentity, damaged: ReplicaId) {
-    unopened(node).accepted.lock().insert(identity, damaged);
+    node.unopened.accepted.lock().insert(identity, damaged);
 }
 
 /// Undoes [`accept_loss`], after the recovery has failed.
 pub(crate) fn withdraw(node: &Node, identity: LogIdentity) {
-    unopened(node).accepted.lock().remove(&identity);
+    node.unopened.accepted.lock().remove(&identity);
 }
 
 /// Salvages the files of `founder`, if it continues a damaged replica whose loss was accepted. Only the reconciling
 /// task calls this, so nothing else has the files open.
 pub(super) async fn salvage_if_accepted(node: &Node, identity: LogIdentity, founder: ReplicaId, kind: GroupKind) {
     let is_continued = |_: &LogIdentity, damaged: &mut ReplicaId| *damaged != founder;
-    if unopened(node).accepted.lock().extract_if(identity..=identity, is_continued).count() == 0 {
+    if node.unopened.accepted.lock().extract_if(identity..=identity, is_continued).count() == 0 {
         return;
     }
     let salvage = async { node.host.salvage(identity, Some(kind), seed::stored_objects(node, identity).await?).await };
@@ -83,7 +79,7 @@ pub(super) async fn seal(node: &Node, identity: LogIdentity, config: LogConfig, 
 /// Notes the cause of a damaged replica that has others, while none of them leads.
 pub(super) fn note_if_leaderless(node: &Node, identity: LogIdentity, error: &HostError) {
     if node.peers().leader(identity).is_some() {
-        unopened(node).causes.lock().remove(&identity);
+        node.unopened.causes.lock().remove(&identity);
     } else {
         let advice = "it is rebuilt once another replica leads; if none can";
         note(node, identity, format!("{error}; {advice}, {}", remedy(node, identity)));
@@ -97,12 +93,12 @@ fn remedy(node: &Node, identity: LogIdentity) -> String {
 }
 
 pub(super) fn note(node: &Node, identity: LogIdentity, cause: String) {
-    unopened(node).causes.lock().insert(identity, cause);
+    node.unopened.causes.lock().insert(identity, cause);
 }
 
 /// Returns the causes of the replicas that are still closed.
 pub(super) fn causes(node: &Node) -> BTreeMap<LogIdentity, String> {
-    let unopened = unopened(node);
+    let unopened = &node.unopened;
     let mut causes = unopened.causes.lock();
     causes.retain(|identity, _| node.offline.lock().contains(identity));
     causes.clone()

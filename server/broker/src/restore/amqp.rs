@@ -11,11 +11,12 @@ use tidelog_proto::security::AMQP_TOPIC;
 use tidelog_raft::metadata::Queue;
 use tidelog_raft::{Group, ReplicatedLog as _, blocking};
 
+use super::RestoreService;
 use super::error::of_store;
 use super::report::{AMQP_QUEUES, OLDER_STATE};
 use super::saved::{self, Part};
 use super::source::{Source, current, origin};
-use crate::amqp_topology::{ContinuedQueue, Import, ImportMode, LatestRecords, topology};
+use crate::amqp_topology::{ContinuedQueue, Import, ImportMode, LatestRecords};
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
 
@@ -28,8 +29,8 @@ pub(super) fn replica(node: &Node) -> Option<Arc<Group>> {
 }
 
 /// Encodes the committed entries.
-pub(super) async fn save(node: &Node, group: Arc<Group>) -> Result<Bytes, v1::Error> {
-    let topology = topology(node)?;
+pub(super) async fn save(service: &RestoreService, group: Arc<Group>) -> Result<Bytes, v1::Error> {
+    let topology = service.topology()?;
     blocking(move || read_log(&group).map(|latest| topology.save(&latest))).await.map_err(unavailable)?
 }
 
@@ -56,6 +57,7 @@ fn read_log(group: &Group) -> Result<LatestRecords, v1::Error> {
 /// Adds the saved entries that the topic lacks.
 pub(super) async fn restore(
     node: &Node,
+    service: &RestoreService,
     source: &Source,
     validate_only: bool,
     response: &mut v1::RestoreFromTierResponse,
@@ -78,7 +80,7 @@ pub(super) async fn restore(
         queues: source.state.queues().filter_map(continued).collect(),
         topics: topics.collect(),
     };
-    let imported = topology(node)?.import(node, import).await?;
+    let imported = service.topology()?.import(node, import).await?;
     response.amqp_entry_count = u32::try_from(imported.count).unwrap_or(u32::MAX);
     AMQP_QUEUES.add(
         response,

@@ -5,7 +5,7 @@ use tidelog_raft::metadata::{ClusterVersion, MetadataError};
 
 use super::error::refused;
 use super::source::{self, Source};
-use super::{lease, owners, steps};
+use super::{RestoreService, lease, owners, steps};
 use crate::access::Access;
 use crate::access::permission::{AlterCluster, DescribeCluster};
 use crate::cold::ColdError;
@@ -17,6 +17,7 @@ const TOPICS_MAX: usize = 1000;
 /// Takes the lease, unless this cluster has it.
 pub async fn claim(
     node: &Node,
+    service: &RestoreService,
     access: &Access,
     request: v1::ClaimTierRequest,
 ) -> Result<v1::ClaimTierResponse, CallError> {
@@ -59,7 +60,7 @@ pub async fn claim(
         lease::claim(node).await.map_err(v1::Error::from)?;
         tracing::warn!("lease on the object store claimed");
         // Until then, a restore would get the state that the claim has given up.
-        if let Some(failure) = steps::save_everywhere(node).await {
+        if let Some(failure) = steps::save_everywhere(node, service).await {
             return Err(refused(format!("the lease is claimed, but {failure}")).into());
         }
     }

@@ -9,7 +9,7 @@ use tidelog_raft::metadata::ClusterId;
 use tokio::time::{sleep, timeout};
 
 use super::error::refused;
-use super::lease;
+use super::lease::{self, LeaseHolder};
 use super::source::own_id;
 use crate::cold::ColdError;
 use crate::replicas::Node;
@@ -40,7 +40,7 @@ pub(super) struct Watch {
 
 /// Writes heartbeats and renews the lease while any topic may have objects. That is the job of the metadata's leader, but every broker does
 /// it while another one lacks the store.
-pub(super) async fn run(node: &Node) {
+pub(super) async fn run(node: &Node, holder: &LeaseHolder) {
     let interval = node.config.tier_save_interval.min(INTERVAL_MAX);
     let mut metadata = node.metadata.state();
     let mut leadership = node.metadata.leadership();
@@ -53,21 +53,21 @@ pub(super) async fn run(node: &Node) {
             }
         }
         // The alert about the store reports the cause.
-        if let Err(error) = write(node, (2 * interval).as_secs() + MARGIN_SECONDS).await {
+        if let Err(error) = write(node, holder, (2 * interval).as_secs() + MARGIN_SECONDS).await {
             tracing::debug!(error = error.message, "failed to write a heartbeat, will retry");
         }
         sleep(interval).await;
     }
 }
 
-async fn write(node: &Node, seconds_left: u64) -> Result<(), v1::Error> {
+async fn write(node: &Node, holder: &LeaseHolder, seconds_left: u64) -> Result<(), v1::Error> {
     let bucket = &node.plane.cold.bucket;
     bucket.check().await?;
-    lease::checked_listing(node).await?;
+    lease::checked_listing(node, holder).await?;
     let random = node.host.environment().random_u64() % (1 << RANDOM_BITS);
     let watch = Watch { number: (address_hash(node) << RANDOM_BITS) + random, seconds_left };
     bucket.put(&key(own_id(node)?), watch.to_string().into()).await?;
-    Ok(lease::renew(node).await?)
+    Ok(lease::renew(node, holder).await?)
 }
 
 /// Watches the heartbeat of a cluster for a second. Returns `None` once it has expired, and fails if it is renewed.

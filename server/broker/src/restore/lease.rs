@@ -17,9 +17,9 @@ use crate::cluster::change::propose_error;
 use crate::cold::ColdError;
 use crate::replicas::Node;
 
-/// The renewals of this broker hold the lock.
+/// This broker's part in the lease. A renewal holds the lock.
 #[derive(Default)]
-struct Renewals(Mutex<Holder>);
+pub(crate) struct LeaseHolder(Mutex<Holder>);
 
 /// This cluster, as one broker knows it.
 struct Cluster<'a>(&'a Node);
@@ -27,7 +27,7 @@ struct Cluster<'a>(&'a Node);
 /// Lists the folder `owners`, and checks there that this cluster has the lease.
 ///
 /// The first call of a broker renews the lease, because a copy of its disk has every name from before its start.
-pub(super) async fn checked_listing(node: &Node) -> Result<Listing, ColdError> {
+pub(super) async fn checked_listing(node: &Node, lease: &LeaseHolder) -> Result<Listing, ColdError> {
     let cluster = Cluster(node);
     if !is_needed(&current(node)) {
         return cluster.listing().await;
@@ -35,7 +35,7 @@ pub(super) async fn checked_listing(node: &Node) -> Result<Listing, ColdError> {
     {
         // A broker that may not write would commit a name that the store never gets.
         node.plane.cold.bucket.check_writable().await?;
-        let mut holder = node.plane.extensions.get_or_init(Renewals::default).0.lock().await;
+        let mut holder = lease.0.lock().await;
         holder.begin(&cluster, || cluster.is_new_fork()).await?;
     }
     let listing = cluster.listing().await?;
@@ -43,8 +43,8 @@ pub(super) async fn checked_listing(node: &Node) -> Result<Listing, ColdError> {
 }
 
 /// Draws the next name, so that snapshots from before this moment no longer have the lease.
-pub(super) async fn renew(node: &Node) -> Result<(), ColdError> {
-    let _turn = node.plane.extensions.get_or_init(Renewals::default).0.lock().await;
+pub(super) async fn renew(node: &Node, lease: &LeaseHolder) -> Result<(), ColdError> {
+    let _turn = lease.0.lock().await;
     if is_needed(&current(node)) { protocol::renew(&Cluster(node)).await } else { Ok(()) }
 }
 

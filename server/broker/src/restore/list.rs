@@ -6,6 +6,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::TopicId;
 use tokio::time::Instant;
 
+use super::RestoreService;
 use super::error::{cursor_text, invalid_cursor};
 use super::source::{self, Source};
 use super::{STEP_BYTES, STEP_TIME, manifests};
@@ -18,6 +19,7 @@ use crate::reply_error::CallError;
 /// Lists a page of the clusters in the store, or of the topics of one.
 pub async fn list(
     node: &Node,
+    service: &RestoreService,
     access: &Access,
     request: v1::ListTierRequest,
 ) -> Result<v1::ListTierResponse, CallError> {
@@ -25,7 +27,7 @@ pub async fn list(
     let listed = if request.cluster_id.is_empty() {
         clusters(node, &request).boxed().await
     } else {
-        topics(node, access, &request).boxed().await
+        topics(node, service, access, &request).boxed().await
     };
     Ok(listed.unwrap_or_else(|error| v1::ListTierResponse { error: Some(error), ..Default::default() }))
 }
@@ -69,12 +71,13 @@ async fn clusters(node: &Node, request: &v1::ListTierRequest) -> Result<v1::List
 
 async fn topics(
     node: &Node,
+    service: &RestoreService,
     access: &Access,
     request: &v1::ListTierRequest,
 ) -> Result<v1::ListTierResponse, v1::Error> {
     source::check_store(node).await?;
     let cluster_id = source::parse_cluster_id(&request.cluster_id)?;
-    let mut topics = Source::open(node, cluster_id, !request.cursor.is_empty()).await?.topics();
+    let mut topics = Source::open(node, &service.sources, cluster_id, !request.cursor.is_empty()).await?.topics();
     if !request.cursor.is_empty() {
         topics = topics.split_off(&cursor_text(&request.cursor)?.parse::<TopicId>().map_err(|_| invalid_cursor())?);
     }

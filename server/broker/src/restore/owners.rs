@@ -9,6 +9,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::TopicId;
 use tidelog_raft::metadata::{ClusterId, Home};
 
+use super::LeaseHolder;
 use super::error::refused;
 use super::lease;
 use super::source::{Source, SourceTopic, own_id, parse_cluster_id};
@@ -46,10 +47,10 @@ fn check_among(node: &Node, owners: &BTreeMap<TopicId, ClusterId>, topic: &Sourc
 /// Checks that this cluster has its lease, and that a topic still owns its objects. A cluster that was taken for lost can come back.
 ///
 /// `homes` are all folders of the topic, because it gets a new ID each time that it is restored after a deletion.
-pub(crate) async fn check_own(node: &Node, homes: &[Home]) -> Result<(), ColdError> {
+pub(crate) async fn check_own(node: &Node, holder: &LeaseHolder, homes: &[Home]) -> Result<(), ColdError> {
     let cluster_id = node.host.me().identity.cluster_id;
     let folder = folder(cluster_id);
-    let listing = lease::checked_listing(node).await?;
+    let listing = lease::checked_listing(node, holder).await?;
     let mut owners = listing.objects.iter().filter_map(|object| parse(&object.name));
     owners
         .find(|&(topic_id, _)| homes.contains(&Home { cluster_id, topic_id }))

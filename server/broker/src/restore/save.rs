@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tidelog_proto::api::v1;
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::LeaderEpoch;
@@ -16,7 +15,7 @@ use tidelog_raft::{Group, Leadership, ReplicatedLog as _, blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::saved::{self, Folder, Part};
-use super::{amqp, heartbeat, lease, manifests, ownership, source};
+use super::{RestoreService, amqp, heartbeat, lease, manifests, ownership, source};
 use crate::replicas::Node;
 use crate::replicas::append::unavailable;
 
@@ -32,17 +31,14 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// An unchanged part is saved again after this time, because its objects may have been removed from the store.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-/// Why the last round has failed.
-#[derive(Default)]
-struct Fault(Mutex<Option<String>>);
-
 /// What this broker has saved last. A round holds the lock, so that versions are written in their order.
 #[derive(Default)]
-struct Receipts(tokio::sync::Mutex<BTreeMap<Part, Receipt>>);
+pub(super) struct Receipts(tokio::sync::Mutex<BTreeMap<Part, Receipt>>);
 
 /// A part of the state, with the Raft group that has it.
 struct Duty<'a> {
     node: &'a Node,
+    service: &'a RestoreService,
     part: Part,
     /// `None` for the metadata group.
     group: Option<Arc<Group>>,
@@ -56,22 +52,22 @@ struct Receipt {
 }
 
 /// Saves the state, and writes heartbeats.
-pub async fn run(node: Arc<Node>) {
+pub async fn run(node: Arc<Node>, service: Arc<RestoreService>) {
     if node.config.tier_url.is_some() {
         ownership::acquire(&node).await;
-        tokio::join!(save_changes(&node), heartbeat::run(&node));
+        tokio::join!(save_changes(&node, &service), heartbeat::run(&node, service.lease()));
     }
 }
 
 /// Saves what has changed, at every `tier_save_interval` and when the set of tiered topics changes.
-async fn save_changes(node: &Node) {
+async fn save_changes(node: &Node, service: &RestoreService) {
     let mut metadata = node.metadata.state();
     let interval = node.config.tier_save_interval;
 
     loop {
-        source::forget_cached(node);
+        service.sources.clear();
         let tier = Arc::clone(metadata.borrow().tier());
-        let failure = save_all(node).await;
+        let failure = save_all(node, service).await;
         let wait = if failure.is_some() { interval.min(RETRY) } else { interval };
         note_fault(node, failure);
         sleep(wait.min(PAUSE)).await;
@@ -80,32 +76,27 @@ async fn save_changes(node: &Node) {
 }
 
 pub(super) fn note_fault(node: &Node, failure: Option<String>) {
-    if failure.is_some() && fault(node).is_none() {
+    let mut fault = node.plane.cold.faults.save.lock();
+    if failure.is_some() && fault.is_none() {
         tracing::warn!(error = failure.as_deref(), "failed to save the state of the cluster, will retry");
     }
-    *node.plane.extensions.get_or_init(Fault::default).0.lock() = failure;
-}
-
-/// Returns why this broker cannot save its parts of the state.
-#[must_use]
-pub fn fault(node: &Node) -> Option<String> {
-    node.plane.extensions.get::<Fault>()?.0.lock().clone()
+    *fault = failure;
 }
 
 /// Saves every part that this broker leads, if any topic may have objects. Returns the last failure.
-pub(super) async fn save_all(node: &Node) -> Option<String> {
-    let mut receipts = node.plane.extensions.get_or_init(Receipts::default).0.lock().await;
+pub(super) async fn save_all(node: &Node, service: &RestoreService) -> Option<String> {
+    let mut receipts = service.receipts.0.lock().await;
     if node.metadata.state().borrow().tier().store_id.is_none() {
         receipts.clear();
         return None;
     }
-    let mut duties = vec![Duty { node, part: Part::Metadata, group: None }];
+    let mut duties = vec![Duty { node, service, part: Part::Metadata, group: None }];
     for open in node.led_coordinators() {
         let part = Part::Offsets(open.group.identity().partition);
-        duties.push(Duty { node, part, group: Some(Arc::clone(&open.group)) });
+        duties.push(Duty { node, service, part, group: Some(Arc::clone(&open.group)) });
     }
     if let Some(group) = amqp::replica(node) {
-        duties.push(Duty { node, part: Part::Amqp, group: Some(group) });
+        duties.push(Duty { node, service, part: Part::Amqp, group: Some(group) });
     }
     let mut failure = None;
     for duty in duties {
@@ -134,7 +125,7 @@ impl Duty<'_> {
         if let Some(last) = last.filter(|last| is_same(last) && last.at.elapsed() < RENEWAL_INTERVAL) {
             // This raises the alert in an idle cluster that has lost its lease.
             if self.part == Part::Metadata && state.lease().is_some() {
-                lease::checked_listing(self.node).await?;
+                lease::checked_listing(self.node, self.service.lease()).await?;
             }
             return Ok(last);
         }
@@ -142,7 +133,7 @@ impl Duty<'_> {
             object = self.object(state).await?;
         }
         bucket.check().await?;
-        lease::checked_listing(self.node).await?;
+        lease::checked_listing(self.node, self.service.lease()).await?;
         // This comes first, because a restore would combine the new metadata with what the claim has given up.
         if self.part == Part::Metadata && source::current(self.node).lease().is_some_and(|lease| lease.claimed_at > 1) {
             self.confirm_in_time(epoch).await?;
@@ -182,7 +173,7 @@ impl Duty<'_> {
             let state = coordinator.look(CoordinatorState::clone);
             return blocking(move || saved::seal(&state.encode())).await.map_err(unavailable);
         }
-        let entries = amqp::save(self.node, Arc::clone(group)).await?;
+        let entries = amqp::save(self.service, Arc::clone(group)).await?;
         blocking(move || saved::seal(&entries)).await.map_err(unavailable)
     }
 

@@ -49,11 +49,23 @@ pub(super) struct SourceTopic {
 
 /// The source that was read last, so that not every step downloads it.
 #[derive(Default)]
-struct Cached(Mutex<Option<Arc<Source>>>);
+pub(super) struct SourceCache(Mutex<Option<Arc<Source>>>);
+
+impl SourceCache {
+    /// Frees the memory of the source.
+    pub(super) fn clear(&self) {
+        *self.0.lock() = None;
+    }
+}
 
 impl Source {
     /// Returns a cluster. A call that continues another may get the same metadata as that.
-    pub(super) async fn open(node: &Node, cluster_id: ClusterId, is_continued: bool) -> Result<Arc<Self>, v1::Error> {
+    pub(super) async fn open(
+        node: &Node,
+        cache: &SourceCache,
+        cluster_id: ClusterId,
+        is_continued: bool,
+    ) -> Result<Arc<Self>, v1::Error> {
         if cluster_id == own_id(node)? {
             let state = current(node);
             return Ok(Arc::new(Self {
@@ -65,7 +77,6 @@ impl Source {
                 owners: owners::list(node, cluster_id).await?,
             }));
         }
-        let cache = node.plane.extensions.get_or_init(Cached::default);
         let cached = cache.0.lock().clone();
         if let Some(source) = cached.filter(|source| is_continued && source.cluster_id == cluster_id) {
             return Ok(source);
@@ -237,11 +248,6 @@ pub(super) fn stems_from(state: &MetadataState, topic_id: TopicId, home: Home) -
 
 pub(super) fn origin(state: &MetadataState, topic_id: TopicId) -> Option<&Origin> {
     state.tier().topic(topic_id)?.origin.as_ref()
-}
-
-/// Frees the memory of the source that was read last.
-pub(super) fn forget_cached(node: &Node) {
-    *node.plane.extensions.get_or_init(Cached::default).0.lock() = None;
 }
 
 /// Lists the clusters that have a folder in the store.

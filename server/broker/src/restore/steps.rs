@@ -19,7 +19,7 @@ use super::offsets::{self, Place};
 use super::report::{OLDER_STATE, QUEUE_STATE, TOPICS, UNSAVED};
 use super::source::{self, Source, SourceTopic};
 use super::topics::TopicRestore;
-use super::{STEP_BYTES, STEP_TIME, amqp, save, settings};
+use super::{RestoreService, STEP_BYTES, STEP_TIME, amqp, save, settings};
 use crate::access::Access;
 use crate::access::permission::{AlterCluster, AlterSecurity};
 use crate::replicas::Node;
@@ -50,6 +50,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A request with what it selects.
 struct Restore<'a> {
     node: &'a Node,
+    service: &'a RestoreService,
     access: &'a Access,
     request: &'a v1::RestoreFromTierRequest,
     source: Arc<Source>,
@@ -60,6 +61,7 @@ struct Restore<'a> {
 /// Takes one step of a restore.
 pub async fn restore(
     node: &Node,
+    service: &RestoreService,
     access: &Access,
     request: v1::RestoreFromTierRequest,
 ) -> Result<v1::RestoreFromTierResponse, CallError> {
@@ -70,15 +72,16 @@ pub async fn restore(
     // Another broker may have taken the previous step.
     catch_up(node).await?;
     if request.cursor == SAVE_OWN_PARTS.as_bytes() {
-        let warnings = save::save_all(node).await.into_iter().collect();
+        let warnings = save::save_all(node, service).await.into_iter().collect();
         return Ok(v1::RestoreFromTierResponse { warnings, ..Default::default() });
     }
-    let stepped = step(node, access, &request).boxed().await;
+    let stepped = step(node, service, access, &request).boxed().await;
     Ok(stepped.unwrap_or_else(|error| v1::RestoreFromTierResponse { error: Some(error), ..Default::default() }))
 }
 
 async fn step(
     node: &Node,
+    service: &RestoreService,
     access: &Access,
     request: &v1::RestoreFromTierRequest,
 ) -> Result<v1::RestoreFromTierResponse, v1::Error> {
@@ -99,7 +102,7 @@ async fn step(
     if request.own && node.plane.cold.bucket.is_read_only() {
         return Err(refused("this cluster only reads the object store; restore without --own"));
     }
-    let source = choose_source(node, request, new_name.as_ref()).await?;
+    let source = choose_source(node, service, request, new_name.as_ref()).await?;
     let topics = select(&source, &request.topic, new_name.as_ref())?;
     // Queues and schedules act with the permissions of their owners.
     if !request.topic.is_empty() && topics.values().any(|topic| !topic.queues.is_empty()) {
@@ -111,7 +114,7 @@ async fn step(
         topic_count: u32::try_from(topics.len()).unwrap_or(u32::MAX),
         ..Default::default()
     };
-    let restore = Restore { node, access, request, source, topics, new_name };
+    let restore = Restore { node, service, access, request, source, topics, new_name };
     let last = (!matches!(step, Step::Save) && !request.validate_only).then_some(Step::Save);
     if let Some(next) = restore.take(step, &mut response).await?.or(last) {
         response.cursor = next.to_string().into();
@@ -125,21 +128,22 @@ async fn step(
 
 async fn choose_source(
     node: &Node,
+    service: &RestoreService,
     request: &v1::RestoreFromTierRequest,
     new_name: Option<&TopicName>,
 ) -> Result<Arc<Source>, v1::Error> {
     if !request.cluster_id.is_empty() {
         let cluster_id = source::parse_cluster_id(&request.cluster_id)?;
-        return Source::open(node, cluster_id, !request.cursor.is_empty()).await;
+        return Source::open(node, &service.sources, cluster_id, !request.cursor.is_empty()).await;
     }
-    let own = Source::open(node, source::own_id(node)?, false).await?;
+    let own = Source::open(node, &service.sources, source::own_id(node)?, false).await?;
     if own.find(&request.topic, new_name)?.is_some() {
         return Ok(own);
     }
     let mut others = source::clusters(node).await?;
     others.remove(&own.cluster_id);
     match others.pop_first() {
-        Some(only) if others.is_empty() => Source::open(node, only, false).await,
+        Some(only) if others.is_empty() => Source::open(node, &service.sources, only, false).await,
         Some(_) => Err(refused("the store has several clusters; choose one of \"tidelog tier list\" with --from")),
         None if request.topic.is_empty() => Err(refused("the object store has no other cluster; check tier_url")),
         None => Ok(own),
@@ -181,7 +185,7 @@ fn select(
 impl Restore<'_> {
     /// Takes a step, and returns the next.
     async fn take(&self, step: Step, response: &mut v1::RestoreFromTierResponse) -> Result<Option<Step>, v1::Error> {
-        let Self { node, access, request, .. } = *self;
+        let Self { node, service, access, request, .. } = *self;
         let source = &*self.source;
         let is_whole = request.topic.is_empty();
         let has_groups = !source.is_own() && self.new_name.is_none();
@@ -214,7 +218,7 @@ impl Restore<'_> {
                 Ok(next.map(Step::Offsets).or(is_whole.then_some(Step::Amqp)))
             }
             Step::Amqp if is_whole => {
-                amqp::restore(node, source, request.validate_only, response).await?;
+                amqp::restore(node, service, source, request.validate_only, response).await?;
                 Ok(Some(Step::Access))
             }
             Step::Access if is_whole => {
@@ -222,7 +226,7 @@ impl Restore<'_> {
                 Ok(None)
             }
             Step::Save => {
-                UNSAVED.add(response, save_everywhere(node).await);
+                UNSAVED.add(response, save_everywhere(node, service).await);
                 Ok(None)
             }
             Step::Offsets(_) | Step::Amqp | Step::Access => Err(invalid_cursor()),
@@ -270,13 +274,13 @@ impl Restore<'_> {
 }
 
 /// Has each running broker save what it leads. Returns a warning if one has not.
-pub(super) async fn save_everywhere(node: &Node) -> Option<String> {
+pub(super) async fn save_everywhere(node: &Node, service: &RestoreService) -> Option<String> {
     if node.plane.cold.bucket.is_read_only() {
         return Some("this cluster only reads the object store, so it uploads and saves nothing".to_owned());
     }
     let save_on = async |broker| {
         if broker == node.config.node_id {
-            return Ok(save::save_all(node).await);
+            return Ok(save::save_all(node, service).await);
         }
         let request = v1::RestoreFromTierRequest { cursor: SAVE_OWN_PARTS.into(), ..Default::default() };
         let others = node.plane.other_brokers().map_err(str::to_owned)?;

@@ -11,13 +11,13 @@ use crate::replicas::Node;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The last version of the security settings whose consequences are stored.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct RulesFollower(watch::Sender<u64>);
 
 impl RulesFollower {
     /// Makes all later changes on this broker wait for [`RulesFollower::advance`].
-    pub fn register(node: &Node) -> &Self {
-        node.plane.extensions.get_or_init(Self::default)
+    pub fn register(node: &Node) -> Self {
+        Self(node.followed_rules.get_or_init(watch::Sender::default).clone())
     }
 
     pub fn advance(&self, version: u64) {
@@ -28,7 +28,7 @@ impl RulesFollower {
 /// Waits until the follower, if there is one, has stored what follows from the current settings.
 pub(super) async fn followed(node: &Node) {
     let version = node.metadata.state().borrow().security().version;
-    if let Some(follower) = node.plane.extensions.get::<RulesFollower>() {
-        drop(timeout(WAIT_MAX, follower.0.subscribe().wait_for(|followed| *followed >= version)).await);
+    if let Some(followed) = node.followed_rules.get() {
+        drop(timeout(WAIT_MAX, followed.subscribe().wait_for(|followed| *followed >= version)).await);
     }
 }

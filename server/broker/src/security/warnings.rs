@@ -7,7 +7,6 @@ use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, Topic};
 use crate::access::Access;
 use crate::clock::{after, now_ms};
 use crate::cluster::{extra_listeners, layout};
-use crate::connections::LastRefusal;
 use crate::queues::{holds, owner};
 use crate::replicas::Node;
 
@@ -93,7 +92,7 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
 
 /// Says that clients are locked out. The health check itself gets a reserved connection, and would not notice.
 fn refused_connections(node: &Node) -> Option<String> {
-    let limit = node.plane.extensions.get::<LastRefusal>()?.recent()?;
+    let limit = node.plane.last_refusal.recent()?;
     Some(format!(
         "broker {} refuses connections at its limit {limit}: look for a client that leaks connections, or raise the limit",
         node.config.node_id

@@ -30,7 +30,7 @@ pub(crate) struct GraceHolds;
 
 impl Feature for GraceHolds {
     fn hold<'a>(
-        &self,
+        &'a self,
         node: &'a Node,
         group: &'a Group,
         _: &'a LogConfig,

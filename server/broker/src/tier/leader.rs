@@ -35,6 +35,7 @@ use super::tail::due_local_start;
 use crate::cold::{Bucket, ColdError};
 use crate::replicas::Node;
 use crate::replicas::open_partition::OpenPartition;
+use crate::restore::LeaseHolder;
 use crate::restore::owners;
 
 /// How long a step waits for the partition's quorum.
@@ -43,6 +44,7 @@ pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// One leader of a partition.
 pub(super) struct Leader<'a> {
     node: &'a Node,
+    lease: &'a LeaseHolder,
     uplink: &'a Uplink,
     pub(super) open: Arc<OpenPartition>,
     pub(super) epoch: LeaderEpoch,
@@ -98,7 +100,13 @@ pub(super) enum RoundError {
 }
 
 impl<'a> Leader<'a> {
-    pub(super) fn new(node: &'a Node, uplink: &'a Uplink, open: Arc<OpenPartition>, epoch: LeaderEpoch) -> Self {
+    pub(super) fn new(
+        node: &'a Node,
+        lease: &'a LeaseHolder,
+        uplink: &'a Uplink,
+        open: Arc<OpenPartition>,
+        epoch: LeaderEpoch,
+    ) -> Self {
         // An earlier leader may have left objects behind. The random pause spreads the listings of a broker's start.
         let pause = node.config.tier_save_interval;
         let percent = u32::try_from(node.host.environment().random_u64() % 100).unwrap_or(0);
@@ -107,6 +115,7 @@ impl<'a> Leader<'a> {
         let sweep_at = Instant::now() + pause + pause * percent / 100;
         Self {
             node,
+            lease,
             uplink,
             open,
             epoch,
@@ -208,7 +217,7 @@ impl<'a> Leader<'a> {
     }
 
     async fn check_own(&self) -> Result<(), ColdError> {
-        owners::check_own(self.node, &self.owned_homes()).await
+        owners::check_own(self.node, self.lease, &self.owned_homes()).await
     }
 
     fn claim(&self) -> Option<u64> {

@@ -1,10 +1,8 @@
 //! The faults of tiered storage, as alerts, gauges and descriptions.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_raft::ReplicatedLog as _;
@@ -23,18 +21,6 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// The pause before failed work is repeated.
 pub(super) const RETRY: Duration = Duration::from_secs(3);
-
-/// The last failure of each kind of work, until that work succeeds.
-#[derive(Debug, Default)]
-pub(super) struct Faults {
-    pub(super) store: Mutex<Option<ColdError>>,
-    pub(super) purge: Mutex<Option<ColdError>>,
-    pub(super) rounds: Mutex<BTreeMap<LogIdentity, String>>,
-}
-
-pub(super) fn faults(node: &Node) -> &Faults {
-    node.plane.extensions.get_or_init(Faults::default)
-}
 
 /// Waits for the next look, which is never due in a cluster without objects.
 pub(super) async fn tick(node: &Node) {
@@ -107,7 +93,8 @@ pub(crate) fn describe(node: &Node, open: &OpenPartition) -> Option<v1::TierDesc
 pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Finding> {
     let read = node.standstills.failing_read(Instant::now()).filter(|error| !error.is_damage());
     let store = store_fault(node).or_else(|| read.map(|error| format!("a queue cannot read its backlog: {error}")));
-    let purge = faults(node).purge.lock().as_ref().map(|error| format!("objects of deleted topics stay: {error}"));
+    let purge =
+        node.plane.cold.faults.purge.lock().as_ref().map(|error| format!("objects of deleted topics stay: {error}"));
     let mut stalled = Vec::new();
     let mut damaged = Vec::new();
     let mut large = Vec::new();
@@ -137,7 +124,7 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
     let findings = [
         summary(
             AlertRule::TierStore,
-            store.or(purge).or_else(|| crate::restore::save::fault(node)).into_iter().collect(),
+            store.or(purge).or_else(|| node.plane.cold.faults.save.lock().clone()).into_iter().collect(),
         ),
         summary(AlertRule::TierUpload, stalled),
         summary(AlertRule::TierDamaged, damaged),
@@ -148,7 +135,7 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
 
 /// Says why the store is unusable. No command shows the ID that an operator needs to replace a lost one.
 fn store_fault(node: &Node) -> Option<String> {
-    let error = faults(node).store.lock().clone()?;
+    let error = node.plane.cold.faults.store.lock().clone()?;
     let store_id = node.metadata.state().borrow().tier().store_id;
     Some(match store_id.filter(|_| error == ColdError::NoId) {
         Some(id) => format!("{error}; if that object was deleted, write {id} to it, and run tidelog tier verify"),
@@ -161,7 +148,7 @@ fn upload_fault(node: &Node, open: &OpenPartition) -> Option<String> {
     if !open.group.leadership().borrow().is_serving {
         return None;
     }
-    let failure = faults(node).rounds.lock().get(&open.group.identity()).cloned();
+    let failure = node.plane.cold.faults.rounds.lock().get(&open.group.identity()).cloned();
     let covered_end = open.group.tier_state().covered_end();
     let mut sealed = open.group.reader().segments().into_iter().filter_map(|segment| segment.summary);
     let oldest = sealed.find(|it| it.end_offset > covered_end).filter(|_| open.hosted.settings().is_tiered);

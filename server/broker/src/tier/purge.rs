@@ -6,17 +6,18 @@ use tidelog_proto::ids::TopicId;
 use tidelog_raft::metadata::{Home, MetadataCommand, MetadataState, Remains};
 use tokio::time::sleep;
 
-use super::monitor::{RETRY, faults, tick};
+use super::monitor::{RETRY, tick};
 use crate::cold::{Bucket, ColdError};
 use crate::replicas::Node;
+use crate::restore::LeaseHolder;
 use crate::restore::owners;
 
-pub(super) async fn run(node: &Node) {
+pub(super) async fn run(node: &Node, lease: &LeaseHolder) {
     loop {
         tick(node).await;
         let is_controller = node.metadata.leadership().borrow().is_serving;
-        let fault = if is_controller { advance_all(node).await.err() } else { None };
-        faults(node).purge.lock().clone_from(&fault);
+        let fault = if is_controller { advance_all(node, lease).await.err() } else { None };
+        node.plane.cold.faults.purge.lock().clone_from(&fault);
         if fault.is_some() {
             sleep(RETRY).await;
         }
@@ -24,19 +25,19 @@ pub(super) async fn run(node: &Node) {
 }
 
 /// Takes each deleted topic one step further, if that is due.
-async fn advance_all(node: &Node) -> Result<(), ColdError> {
+async fn advance_all(node: &Node, lease: &LeaseHolder) -> Result<(), ColdError> {
     let metadata = node.metadata.state().borrow().clone();
     let mut outcome = Ok(());
     for (topic_id, topic) in metadata.tier().topics() {
         let Some(remains) = &topic.remains else { continue };
         let mut homes = topic.owned.clone();
         homes.push(Home { cluster_id: node.host.me().identity.cluster_id, topic_id });
-        match next_step(node, &metadata, topic_id, remains, &homes).await {
+        match next_step(node, lease, &metadata, topic_id, remains, &homes).await {
             Ok(Some(command)) => _ = node.propose_or_log(&command).await,
             Ok(None) => {}
             Err(error) => outcome = Err(error),
         }
-        if outcome.is_err() && faults(node).store.lock().is_some() {
+        if outcome.is_err() && node.plane.cold.faults.store.lock().is_some() {
             break;
         }
     }
@@ -45,6 +46,7 @@ async fn advance_all(node: &Node) -> Result<(), ColdError> {
 
 async fn next_step(
     node: &Node,
+    lease: &LeaseHolder,
     metadata: &MetadataState,
     topic_id: TopicId,
     remains: &Remains,
@@ -53,7 +55,7 @@ async fn next_step(
     let bucket = &node.plane.cold.bucket;
     if remains.is_purging {
         bucket.check().await?;
-        owners::check_own(node, homes).await?;
+        owners::check_own(node, lease, homes).await?;
         delete_folders(bucket, homes.iter().map(Home::to_string).collect()).await?;
         return Ok(Some(MetadataCommand::FinishPurge { topic_id }));
     }

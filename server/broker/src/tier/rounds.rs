@@ -10,13 +10,14 @@ use tidelog_raft::ReplicatedLog as _;
 use tokio::sync::Semaphore;
 
 use super::leader::{Leader, Uplink};
-use super::monitor::{faults, replicas, tick};
+use super::monitor::{replicas, tick};
 use crate::replicas::Node;
+use crate::restore::LeaseHolder;
 
 /// How many partitions work at the same time. The others take turns.
 const ROUNDS_MAX: usize = 16;
 
-pub(super) async fn run(node: &Node) {
+pub(super) async fn run(node: &Node, lease: &LeaseHolder) {
     let uplink = Uplink::new(node.config.tier_rate_bytes);
     let turns = Semaphore::new(ROUNDS_MAX);
     let mut idle = BTreeMap::<LogIdentity, Leader<'_>>::new();
@@ -33,8 +34,8 @@ pub(super) async fn run(node: &Node) {
             let leader =
                 known.remove(&identity).filter(|it| it.epoch == leadership.epoch && Arc::ptr_eq(&it.open, &open));
             let leader = leader.unwrap_or_else(|| {
-                faults(node).rounds.lock().remove(&identity);
-                Leader::new(node, &uplink, open, leadership.epoch)
+                node.plane.cold.faults.rounds.lock().remove(&identity);
+                Leader::new(node, lease, &uplink, open, leadership.epoch)
             });
             if leader.has_work() {
                 busy.insert(identity);
@@ -44,7 +45,7 @@ pub(super) async fn run(node: &Node) {
             }
         }
         for identity in known.into_keys() {
-            faults(node).rounds.lock().remove(&identity);
+            node.plane.cold.faults.rounds.lock().remove(&identity);
         }
         let mut next_look = tick(node).boxed();
         loop {
@@ -68,7 +69,7 @@ async fn work<'a>(node: &Node, turns: &Semaphore, mut leader: Leader<'a>) -> Lea
         while leader.has_work() {
             let _turn = turns.acquire().await;
             let outcome = leader.round().await;
-            let mut failed = faults(node).rounds.lock();
+            let mut failed = node.plane.cold.faults.rounds.lock();
             match outcome {
                 Ok(()) => drop(failed.remove(&identity)),
                 Err(error) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, StoreId};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::monitor::{RETRY, faults};
+use super::monitor::RETRY;
 use super::outages;
 use crate::cold::ColdError;
 use crate::replicas::Node;
@@ -41,7 +41,7 @@ pub(super) async fn run(node: &Node) {
             if let Ok(found) = timeout(CHECK_TIME_MAX, &mut check).await {
                 break found;
             }
-            faults(node).store.lock().get_or_insert(ColdError::Silent);
+            node.plane.cold.faults.store.lock().get_or_insert(ColdError::Silent);
             outages::note(node, true).await;
         };
         outages::note(node, found.is_err()).await;
@@ -52,7 +52,7 @@ pub(super) async fn run(node: &Node) {
             Err(_) => true,
         };
         let fault = found.err().filter(|error| is_needed || *error != ColdError::NoStore);
-        let before = std::mem::replace(&mut *faults(node).store.lock(), fault.clone());
+        let before = std::mem::replace(&mut *node.plane.cold.faults.store.lock(), fault.clone());
         match &fault {
             Some(error) if fault != before => tracing::warn!(%error, "object store unusable, will retry"),
             None if before.is_some() => tracing::info!("object store usable again"),

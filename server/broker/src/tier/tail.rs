@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::grace;
 use super::leader::COMMIT_TIMEOUT;
-use super::monitor::{faults, replicas, tick};
+use super::monitor::{replicas, tick};
 use crate::cold::ColdError;
 use crate::replicas::feature::Feature;
 use crate::replicas::open_partition::OpenPartition;
@@ -38,7 +38,7 @@ impl Feature for UploadHolds {
 
 /// Checks whether a clean-up may wait for uploads: the store works, and the disks have room.
 pub(super) fn can_wait_for_upload(node: &Node, group: &Group) -> bool {
-    faults(node).store.lock().is_none() && !disks::is_low_for_any(node, group.identity())
+    node.plane.cold.faults.store.lock().is_none() && !disks::is_low_for_any(node, group.identity())
 }
 
 pub(super) async fn run(node: &Node) {
@@ -100,7 +100,8 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
     let now_ms = node.plane.now_ms();
     let lacks_room = settings.offloads() && disks::is_low_for_any(node, group.identity());
     // If the store has lost its objects, the tail has the last copy of some.
-    let may_be_lost = matches!(*faults(node).store.lock(), Some(ColdError::NoId | ColdError::OtherStore { .. }));
+    let may_be_lost =
+        matches!(*node.plane.cold.faults.store.lock(), Some(ColdError::NoId | ColdError::OtherStore { .. }));
     if lacks_room
         && !may_be_lost
         && let Some(offset) = due_local_start(node, open)
@@ -108,7 +109,7 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
         group.change_tier(&TierEntry::LocalStart { offset }, leadership.epoch).await?;
     }
     let published_end = *open.published_end.lock();
-    let has_store = faults(node).store.lock().is_none();
+    let has_store = node.plane.cold.faults.store.lock().is_none();
     if settings.offloads()
         && has_store
         && let Some(offset) = end_of_replaceable_damage(group, published_end)

@@ -14,6 +14,7 @@ use tidelog_raft::transactions::{
     End, EndCause, Outcome, ProducerIdAndEpoch, Progress, TransactionStep, TransactionalProducer,
 };
 
+use super::TransactionService;
 use super::{Transactions, coordinator, led, monitor, outcome, participants, stage_offsets, topic_name};
 use crate::access::Access;
 use crate::access::permission::{AlterCluster, DescribeTopic, DescribeTransaction, EndTransaction, ReadGroup};
@@ -147,6 +148,7 @@ pub async fn delete_transactional_id(
 
 pub async fn list_open_transactions(
     node: &Node,
+    service: &TransactionService,
     access: Access,
     request: v1::ListOpenTransactionsRequest,
 ) -> Result<v1::ListOpenTransactionsResponse, CallError> {
@@ -178,7 +180,7 @@ pub async fn list_open_transactions(
             transaction: Some(transaction),
             first_offset: open.first_offset.map(Offset::get),
             began_ms: open.began_ms,
-            orphaned: monitor::is_orphan(node, (partition, producer_id, open.number)),
+            orphaned: monitor::is_orphan(service, (partition, producer_id, open.number)),
         })
     });
     Ok(v1::ListOpenTransactionsResponse { transactions: listed.take(OPEN_MAX).collect() })
@@ -186,6 +188,7 @@ pub async fn list_open_transactions(
 
 pub async fn end_orphaned_transaction(
     node: &Node,
+    service: &TransactionService,
     access: Access,
     request: v1::EndOrphanedTransactionRequest,
 ) -> Result<v1::EndOrphanedTransactionResponse, CallError> {
@@ -205,7 +208,7 @@ pub async fn end_orphaned_transaction(
         return Err(v1::Error::new(ErrorCode::InvalidTxnState, message).into());
     }
     let end = End { producer_id, number, outcome: Outcome::of(request.commit) };
-    if !outcome::apply(node, id, end, partition.group.identity()).await {
+    if !outcome::apply(node, service, id, end, partition.group.identity()).await {
         let message = "the partition has lost its leader; whether the transaction has ended is unknown";
         return Err(v1::Error::new(ErrorCode::RequestTimedOut, message).into());
     }

@@ -1,7 +1,7 @@
 //! The transactional ids of one partition of `__coordinator`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -53,6 +53,8 @@ const FENCING_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Transactions {
     pub(super) replicated: Coordinator,
+    /// Weak, because a waiting delivery holds its coordinator.
+    deliveries: Weak<Deliveries>,
     /// Never take this lock while the replicated state is locked.
     led: Mutex<Led>,
     /// The transactions whose outcome this broker delivers. Each channel closes when all participants have applied it.
@@ -80,8 +82,8 @@ pub struct Seen {
 }
 
 impl Transactions {
-    pub(super) fn new(replicated: Coordinator) -> Self {
-        Self { replicated, led: Mutex::new(Led::new(LeaderEpoch::new(0))), delivering: Mutex::default() }
+    pub(super) fn new(replicated: Coordinator, deliveries: Weak<Deliveries>) -> Self {
+        Self { replicated, deliveries, led: Mutex::new(Led::new(LeaderEpoch::new(0))), delivering: Mutex::default() }
     }
 
     /// Returns the replicated state of an id. It may be stale, unless [`Transactions::confirm`] was called before.
@@ -139,7 +141,7 @@ impl Transactions {
                 "the coordinator does not know the partition yet",
             ));
         }
-        self.delivered(node, id, PREVIOUS_WAIT).await;
+        self.delivered(id, PREVIOUS_WAIT).await;
         let add =
             TransactionStep::Add { producer: *producer, participants, metadata_version: metadata.metadata_version() };
         let number = self.change(node, id, add).await?.number;
@@ -168,7 +170,7 @@ impl Transactions {
         step: TransactionStep,
     ) -> Result<TransactionReply, v1::Error> {
         let reply = self.change(node, id, step).await?;
-        self.delivered(node, id, DELIVERY_WAIT).await;
+        self.delivered(id, DELIVERY_WAIT).await;
         Ok(reply)
     }
 
@@ -230,23 +232,19 @@ impl Transactions {
     }
 
     /// If an id has a decided transaction, waits for some time until its participants have applied the outcome.
-    async fn delivered(self: &Arc<Self>, node: &Node, id: &TransactionalId, wait: Duration) {
-        if let Some(mut delivering) = self.stored(id).and_then(|stored| self.deliver(node, id, &stored)) {
+    async fn delivered(self: &Arc<Self>, id: &TransactionalId, wait: Duration) {
+        if let Some(mut delivering) = self.stored(id).and_then(|stored| self.deliver(id, &stored)) {
             drop(timeout(wait, delivering.changed()).await);
         }
     }
 
     /// Starts the delivery of a committed decision, unless it runs.
-    fn deliver(
-        self: &Arc<Self>,
-        node: &Node,
-        id: &TransactionalId,
-        stored: &TransactionalProducer,
-    ) -> Option<watch::Receiver<()>> {
+    fn deliver(self: &Arc<Self>, id: &TransactionalId, stored: &TransactionalProducer) -> Option<watch::Receiver<()>> {
         let active = stored.active.as_ref()?;
         let end = End { producer_id: active.producer_id, number: stored.number, outcome: active.outcome? };
+        let deliveries = self.deliveries.upgrade()?;
         let start = || {
-            let ((applied, delivering), deliveries) = (watch::channel(()), Deliveries::of(node));
+            let (applied, delivering) = watch::channel(());
             let delivery =
                 Delivery { coordinator: Arc::clone(self), id: id.clone(), end, active: active.clone(), applied };
             deliveries.waiting.lock().push(delivery);
@@ -273,7 +271,7 @@ impl Transactions {
             for (id, stored) in &active {
                 let watched = led.see(id, stored.number).since.elapsed();
                 let is_late = watched >= Duration::from_millis(stored.timeout_ms.into());
-                if self.deliver(node, id, stored).is_none() && is_late {
+                if self.deliver(id, stored).is_none() && is_late {
                     steps
                         .push((id.clone(), TransactionStep::Abort { number: stored.number, cause: EndCause::Timeout }));
                 }
@@ -295,7 +293,7 @@ impl Transactions {
         // A step that fails is found again.
         let changes = steps.iter().map(|(id, step)| async move {
             if self.change(node, id, step.clone()).await.is_ok() {
-                self.stored(id).and_then(|stored| self.deliver(node, id, &stored));
+                self.stored(id).and_then(|stored| self.deliver(id, &stored));
             }
         });
         join_all(changes).await;

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{Offset, ProducerId};
@@ -15,7 +14,7 @@ use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::transactions::{AbortedRanges, End, Outcome, Progress, TransactionNumber};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{led, outcome, participants, topic_name};
+use super::{TransactionService, led, outcome, participants, topic_name};
 use crate::finding::{AlertRule, Finding};
 use crate::replicas::Node;
 
@@ -35,7 +34,7 @@ const OVERDUE: Duration = Duration::from_secs(30);
 
 /// The result of the latest look.
 #[derive(Default)]
-struct Monitor {
+pub(super) struct Monitor {
     open: BTreeMap<Key, Seen>,
     /// The partition with the most aborted ranges, and their number.
     ranges: Option<(usize, LogIdentity)>,
@@ -63,10 +62,10 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn of(node: &Node) -> Self {
+    pub(crate) fn of(node: &Node, service: &TransactionService) -> Self {
         let led = led(node);
         let open = led.iter().map(|it| it.replicated.look(|state| state.transactions().active().count()) as u64).sum();
-        let monitor = monitor(node).lock();
+        let monitor = service.monitor.lock();
         Self {
             open,
             oldest: monitor.open.values().map(|seen| seen.since.elapsed()).max().unwrap_or_default(),
@@ -76,28 +75,24 @@ impl Summary {
     }
 }
 
-fn monitor(node: &Node) -> &Mutex<Monitor> {
-    node.plane.extensions.get_or_init(Mutex::default)
-}
-
 /// Checks whether the coordinator of an open transaction has answered that it does not know it.
-pub(super) fn is_orphan(node: &Node, key: Key) -> bool {
-    monitor(node).lock().open.get(&key).is_some_and(|seen| seen.is_orphan)
+pub(super) fn is_orphan(service: &TransactionService, key: Key) -> bool {
+    service.monitor.lock().open.get(&key).is_some_and(|seen| seen.is_orphan)
 }
 
-pub(super) async fn run(node: &Node) {
+pub(super) async fn run(node: &Node, service: &TransactionService) {
     loop {
         sleep(INTERVAL).await;
-        let questions = look(node).into_iter().map(|(key, id)| timeout(INTERVAL, ask(node, key, id)));
+        let questions = look(node, service).into_iter().map(|(key, id)| timeout(INTERVAL, ask(node, service, key, id)));
         stream::iter(Vec::from_iter(questions)).buffer_unordered(QUESTIONS_AT_ONCE).count().await;
     }
 }
 
 /// Notes the open transactions, and returns those whose coordinator is to be asked.
-fn look(node: &Node) -> Vec<(Key, TransactionalId)> {
+fn look(node: &Node, service: &TransactionService) -> Vec<(Key, TransactionalId)> {
     let (now, mut next) = (Instant::now(), Monitor::default());
     let partitions: Vec<_> = node.partitions().values().cloned().collect();
-    let mut monitor = monitor(node).lock();
+    let mut monitor = service.monitor.lock();
     for partition in partitions.iter().filter(|partition| partition.group.leadership().borrow().is_serving) {
         let identity = partition.group.identity();
         partition.group.look_at_ledger(|ledger| {
@@ -122,23 +117,23 @@ fn look(node: &Node) -> Vec<(Key, TransactionalId)> {
     due.map(|(key, seen)| (*key, seen.id.clone())).take(QUESTIONS_MAX).collect()
 }
 
-async fn ask(node: &Node, key: Key, id: TransactionalId) {
+async fn ask(node: &Node, service: &TransactionService, key: Key, id: TransactionalId) {
     let (partition, producer_id, number) = key;
     let Ok(progress) = participants::progress(node, &id, number).await else { return };
     if progress == Progress::Finished {
         // If the real outcome has arrived meanwhile, this one changes nothing.
-        outcome::apply(node, &id, End { producer_id, number, outcome: Outcome::Abort }, partition).await;
-    } else if let Some(seen) = monitor(node).lock().open.get_mut(&key) {
+        outcome::apply(node, service, &id, End { producer_id, number, outcome: Outcome::Abort }, partition).await;
+    } else if let Some(seen) = service.monitor.lock().open.get_mut(&key) {
         (seen.is_orphan, seen.ask_at) = (progress == Progress::Unknown, Instant::now() + NEXT_QUESTION);
     }
 }
 
 /// Returns what the alert rules of transactions find: at most one case for each.
-pub fn findings(node: &Node) -> Vec<Finding> {
+pub fn findings(node: &Node, service: &TransactionService) -> Vec<Finding> {
     let name =
         |partition: LogIdentity| format!("{}/{}", topic_name(node, partition).unwrap_or_default(), partition.partition);
     let (orphan, ranges) = {
-        let monitor = monitor(node).lock();
+        let monitor = service.monitor.lock();
         (monitor.open.iter().find(|(_, seen)| seen.is_orphan).map(|(key, _)| *key), monitor.ranges)
     };
     let orphan = orphan.map(|(partition, producer_id, _)| {
@@ -160,7 +155,7 @@ pub fn findings(node: &Node) -> Vec<Finding> {
         format!("{partition} stores {count} aborted transactions, and begins none at {max}: shorten its retention")
     });
     let found = [
-        (AlertRule::TransactionBlocking, blocking(node)),
+        (AlertRule::TransactionBlocking, blocking(node, service)),
         (AlertRule::TransactionStuck, orphan.or(overdue)),
         (AlertRule::TransactionFenced, contested),
         (AlertRule::TransactionLimit, full),
@@ -169,8 +164,8 @@ pub fn findings(node: &Node) -> Vec<Finding> {
 }
 
 /// Describes the oldest transaction that holds back readers for longer than a group may lag.
-fn blocking(node: &Node) -> Option<String> {
-    let monitor = monitor(node).lock();
+fn blocking(node: &Node, service: &TransactionService) -> Option<String> {
+    let monitor = service.monitor.lock();
     let with_records = monitor.open.iter().filter(|(_, seen)| seen.first_offset.is_some());
     let ((partition, ..), seen) = with_records.min_by_key(|(_, seen)| seen.began_ms)?;
     let seconds = u64::try_from(node.clock().now_ms().saturating_sub(seen.began_ms) / 1000).ok()?;

@@ -16,8 +16,8 @@ use tidelog_raft::transactions::{
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::Transactions;
 use super::participants::{participant, participant_field};
+use super::{TransactionService, Transactions};
 use crate::participation::transactional_id;
 use crate::queues;
 use crate::replicas::Node;
@@ -43,8 +43,8 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
-    pub(super) async fn run(self, node: &Node) {
-        let is_applied = self.send_to_all(node).await;
+    pub(super) async fn run(self, node: &Node, service: &TransactionService) {
+        let is_applied = self.send_to_all(node, service).await;
         let Self { coordinator, id, end: End { number, .. }, applied, .. } = self;
         if is_applied {
             // The step is queued before the producer gets its answer, so the next transaction need not wait for it. If
@@ -56,7 +56,7 @@ impl Delivery {
     }
 
     /// Returns `false` if this broker stops coordinating the id before all participants have answered.
-    async fn send_to_all(&self, node: &Node) -> bool {
+    async fn send_to_all(&self, node: &Node, service: &TransactionService) -> bool {
         let (mut remaining, mut delay) = (Vec::from_iter(self.active.participants.iter().copied()), RETRY.0);
         let leadership = self.coordinator.replicated.leadership();
         while leadership.has_changed().is_ok() && leadership.borrow().is_serving {
@@ -68,7 +68,7 @@ impl Delivery {
             remaining
                 .drain(..)
                 .for_each(|partition| by_leader.entry(leader(node, partition)).or_default().push(partition));
-            let sent = by_leader.iter().map(|(leader, partitions)| self.send(node, *leader, partitions));
+            let sent = by_leader.iter().map(|(leader, partitions)| self.send(node, service, *leader, partitions));
             for (partitions, applied) in by_leader.values().zip(join_all(sent).await) {
                 let missing = partitions.iter().enumerate().filter(|(place, _)| applied.get(*place) != Some(&true));
                 remaining.extend(missing.map(|(_, partition)| *partition));
@@ -83,11 +83,17 @@ impl Delivery {
     }
 
     /// Returns for each partition whether it has applied the outcome. The list is empty if `to` has not answered.
-    async fn send(&self, node: &Node, to: Option<BrokerId>, partitions: &[LogIdentity]) -> Vec<bool> {
+    async fn send(
+        &self,
+        node: &Node,
+        service: &TransactionService,
+        to: Option<BrokerId>,
+        partitions: &[LogIdentity],
+    ) -> Vec<bool> {
         let Some(to) = to else { return Vec::new() };
         let answered = async {
             if to == node.config.node_id {
-                return Some(apply_to_all(node, &self.id, self.end, partitions).await);
+                return Some(apply_to_all(node, service, &self.id, self.end, partitions).await);
             }
             let request = peer::ApplyOutcomeRequest {
                 transactional_id: self.id.to_string(),
@@ -122,6 +128,7 @@ fn leader(node: &Node, partition: LogIdentity) -> Option<BrokerId> {
 /// Serves the call of a coordinator on another broker.
 pub async fn apply_outcome(
     node: &Node,
+    service: &TransactionService,
     request: peer::ApplyOutcomeRequest,
 ) -> Result<peer::ApplyOutcomeResponse, v1::Error> {
     let id = transactional_id(&request.transactional_id)?;
@@ -129,15 +136,27 @@ pub async fn apply_outcome(
     let (producer_id, number) = (ProducerId::new(request.producer_id), TransactionNumber(request.number));
     node.plane.check_third_version("a transaction")?;
     let end = End { producer_id, number, outcome: Outcome::of(request.commit) };
-    Ok(peer::ApplyOutcomeResponse { applied: apply_to_all(node, &id, end, &partitions).await })
+    Ok(peer::ApplyOutcomeResponse { applied: apply_to_all(node, service, &id, end, &partitions).await })
 }
 
-async fn apply_to_all(node: &Node, id: &TransactionalId, end: End, partitions: &[LogIdentity]) -> Vec<bool> {
-    join_all(partitions.iter().map(|partition| apply(node, id, end, *partition))).await
+async fn apply_to_all(
+    node: &Node,
+    service: &TransactionService,
+    id: &TransactionalId,
+    end: End,
+    partitions: &[LogIdentity],
+) -> Vec<bool> {
+    join_all(partitions.iter().map(|partition| apply(node, service, id, end, *partition))).await
 }
 
 /// Ends a transaction in a partition that this broker leads, and then in its queues. Returns whether that is committed.
-pub(super) async fn apply(node: &Node, id: &TransactionalId, end: End, partition: LogIdentity) -> bool {
+pub(super) async fn apply(
+    node: &Node,
+    service: &TransactionService,
+    id: &TransactionalId,
+    end: End,
+    partition: LogIdentity,
+) -> bool {
     let Some(open) = node.partitions().get(&partition).cloned() else { return false };
     let has_ended = open.group.look_at_ledger(|ledger| {
         ledger.has_ended(end.producer_id, end.number)
@@ -153,5 +172,5 @@ pub(super) async fn apply(node: &Node, id: &TransactionalId, end: End, partition
         return has_ended || coordinator.change(&command).await.is_ok();
     }
     (has_ended || open.group.end_transaction(end).await.is_ok())
-        && queues::end_transaction(node, partition, end.producer_id).await
+        && queues::end_transaction(node, &service.queues, partition, end.producer_id).await
 }

@@ -8,7 +8,7 @@ use tidelog_broker::cluster::create_topics;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
-use tidelog_broker::restore;
+use tidelog_broker::restore::{self, RestoreService};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_server::{Admin, AdminServer};
 use tonic::{Request, Response, Status};
@@ -21,13 +21,19 @@ use crate::status::respond;
 #[derive(Clone, Debug)]
 pub struct AdminService {
     node: Arc<Node>,
+    restores: Arc<RestoreService>,
 }
 
 impl AdminService {
-    /// Creates the service for the broker `node`.
+    /// Creates a service for the broker `node`. Its restores cannot reach the topology of AMQP.
     #[must_use]
     pub fn new(node: Arc<Node>) -> Self {
-        Self { node }
+        Self::sharing(node, Arc::default())
+    }
+
+    /// Creates the service whose restores share their state with the broker's own tasks.
+    pub(crate) const fn sharing(node: Arc<Node>, restores: Arc<RestoreService>) -> Self {
+        Self { node, restores }
     }
 
     /// Wraps the service in a gRPC server that limits the size of messages.
@@ -38,13 +44,17 @@ impl AdminService {
 }
 
 /// Implements the calls from a table of their names, their messages and the functions that serve them.
+/// `with` names a further field that a function gets.
 macro_rules! admin_calls {
-    ($($call:ident($request:ident) -> $response:ident = $serve:ident($handler:path);)*) => {
+    ($($call:ident($request:ident) -> $response:ident $(, with $field:ident)? = $serve:ident($handler:path);)*) => {
         #[tonic::async_trait]
         impl Admin for AdminService {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 let access = access_of(&self.node.plane.gate, &request);
-                respond(admin::$serve(&self.node, &access, request.into_inner(), $handler).await)
+                let handler = async |node: &Node, authorization: &_, request| {
+                    $handler(node, $(&self.$field,)? authorization, request).await
+                };
+                respond(admin::$serve(&self.node, &access, request.into_inner(), handler).await)
             })*
         }
     };
@@ -81,9 +91,9 @@ admin_calls! {
     // recovered.
     recover_partition(RecoverPartitionRequest) -> RecoverPartitionResponse =
         serve_while_joining(replicas::recover_partition::recover_partition);
-    list_tier(ListTierRequest) -> ListTierResponse = serve(restore::list::list);
-    restore_from_tier(RestoreFromTierRequest) -> RestoreFromTierResponse = serve(restore::steps::restore);
-    claim_tier(ClaimTierRequest) -> ClaimTierResponse = serve(restore::claim::claim);
+    list_tier(ListTierRequest) -> ListTierResponse, with restores = serve(restore::list::list);
+    restore_from_tier(RestoreFromTierRequest) -> RestoreFromTierResponse, with restores = serve(restore::steps::restore);
+    claim_tier(ClaimTierRequest) -> ClaimTierResponse, with restores = serve(restore::claim::claim);
     verify_tier(VerifyTierRequest) -> VerifyTierResponse = serve(restore::verify::verify);
     upgrade_cluster(UpgradeClusterRequest) -> UpgradeClusterResponse =
         serve(brokers::upgrade_cluster::upgrade_cluster);

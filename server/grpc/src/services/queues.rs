@@ -8,6 +8,7 @@ use futures_util::TryStreamExt as _;
 use futures_util::stream::BoxStream;
 use tidelog_broker::access::Access;
 use tidelog_broker::data_plane::ended;
+use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::queues::calls::{self, definition, records, saved};
 use tidelog_broker::queues::share::handover;
 use tidelog_broker::replicas::Node;
@@ -23,13 +24,15 @@ use crate::status::{requests, status};
 #[derive(Debug)]
 pub(crate) struct QueuesService {
     pub(crate) node: Arc<Node>,
+    pub(crate) tasks: Arc<QueueTasks>,
 }
 
 type Responses = BoxStream<'static, Result<v1::ConsumeResponse, Status>>;
 
 /// Implements the unary calls from a table of their names, their messages and the functions that serve them.
+/// `with` names a further field that a function gets.
 macro_rules! queue_calls {
-    ($($call:ident($request:ident) -> $response:ident = $serve:path $(, $limit:ident)?;)*) => {
+    ($($call:ident($request:ident) -> $response:ident $(, with $field:ident)? = $serve:path $(, $limit:ident)?;)*) => {
         #[tonic::async_trait]
         impl Queues for QueuesService {
             type ConsumeStream = Responses;
@@ -39,14 +42,15 @@ macro_rules! queue_calls {
                 request: Request<Streaming<v1::ConsumeRequest>>,
             ) -> Result<Response<Responses>, Status> {
                 let access = access_of(&self.node.plane.gate, &request);
-                let responses = calls::consume(Arc::clone(&self.node), access, requests(request.into_inner()));
+                let requests = requests(request.into_inner());
+                let responses = calls::consume(Arc::clone(&self.node), Arc::clone(&self.tasks), access, requests);
                 Ok(Response::new(Box::pin(responses.map_err(status))))
             }
 
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 self.node.joined().await;
                 let access = access_of(&self.node.plane.gate, &request).about(request.get_ref());
-                let call = $serve(&self.node, &access, request.into_inner());
+                let call = $serve(&self.node, $(&self.$field,)? &access, request.into_inner());
                 $(let call = $limit(&self.node, call);)?
                 call.await.map(Response::new).map_err(status)
             })*
@@ -55,17 +59,17 @@ macro_rules! queue_calls {
 }
 
 queue_calls! {
-    put_queue(PutQueueRequest) -> PutQueueResponse = put_queue;
-    delete_queue(DeleteQueueRequest) -> DeleteQueueResponse = delete_queue;
+    put_queue(PutQueueRequest) -> PutQueueResponse, with tasks = put_queue;
+    delete_queue(DeleteQueueRequest) -> DeleteQueueResponse, with tasks = delete_queue;
     list_queues(ListQueuesRequest) -> ListQueuesResponse = listing::list;
-    describe_queue(DescribeQueueRequest) -> DescribeQueueResponse = calls::describe;
-    describe_queues(DescribeQueuesRequest) -> DescribeQueuesResponse = listing::describe, until_shutdown;
-    list_records(ListRecordsRequest) -> ListRecordsResponse = records::list, until_shutdown;
-    change_records(ChangeRecordsRequest) -> ChangeRecordsResponse = records::change, until_shutdown;
-    seek_queue(SeekQueueRequest) -> SeekQueueResponse = records::seek, until_shutdown;
-    await_record(AwaitRecordRequest) -> AwaitRecordResponse = records::wait, until_shutdown;
-    export_queue(ExportQueueRequest) -> ExportQueueResponse = saved::export, until_shutdown;
-    import_queue(ImportQueueRequest) -> ImportQueueResponse = saved::import, until_shutdown;
+    describe_queue(DescribeQueueRequest) -> DescribeQueueResponse, with tasks = calls::describe;
+    describe_queues(DescribeQueuesRequest) -> DescribeQueuesResponse, with tasks = listing::describe, until_shutdown;
+    list_records(ListRecordsRequest) -> ListRecordsResponse, with tasks = records::list, until_shutdown;
+    change_records(ChangeRecordsRequest) -> ChangeRecordsResponse, with tasks = records::change, until_shutdown;
+    seek_queue(SeekQueueRequest) -> SeekQueueResponse, with tasks = records::seek, until_shutdown;
+    await_record(AwaitRecordRequest) -> AwaitRecordResponse, with tasks = records::wait, until_shutdown;
+    export_queue(ExportQueueRequest) -> ExportQueueResponse, with tasks = saved::export, until_shutdown;
+    import_queue(ImportQueueRequest) -> ImportQueueResponse, with tasks = saved::import, until_shutdown;
     put_schedule(PutScheduleRequest) -> PutScheduleResponse = schedules::calls::put;
     delete_schedule(DeleteScheduleRequest) -> DeleteScheduleResponse = schedules::calls::delete;
     list_schedules(ListSchedulesRequest) -> ListSchedulesResponse = schedules::calls::list;
@@ -73,19 +77,21 @@ queue_calls! {
 
 async fn put_queue(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::PutQueueRequest,
 ) -> Result<v1::PutQueueResponse, v1::Error> {
-    handover::before_change(node, access, &request).await?;
+    handover::before_change(node, tasks, access, &request).await?;
     definition::put_queue(node, access, request).await
 }
 
 async fn delete_queue(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::DeleteQueueRequest,
 ) -> Result<v1::DeleteQueueResponse, CallError> {
-    handover::before_deletion(node, access, &request.name).await?;
+    handover::before_deletion(node, tasks, access, &request.name).await?;
     definition::delete_queue(node, access, &request.name).await?;
     Ok(v1::DeleteQueueResponse {})
 }

@@ -49,7 +49,7 @@ pub(super) async fn delete(call: &Call, groups: &Groups, permit: &Permit<DeleteG
     check_empty(groups, permit.target())?;
     let group = call.node.metadata.state().borrow().share_group(permit.target()).cloned().unwrap_or_default();
     for queue in group.queues.values().filter(|queue| queue.is_created) {
-        leaders::describe_unused(&call.node, &queue.name).await?;
+        leaders::describe_unused(&call.node, &call.shared.queues, &queue.name).await?;
     }
     Ok(lifecycle::delete_group(&call.node, &call.access, permit).await?)
 }

@@ -15,7 +15,7 @@ use tidelog_proto::ids::TopicId;
 use tokio::time::{Instant, timeout_at};
 
 use super::session::{Demand, Served};
-use super::sessions::{OwnSession, SessionKey, Sessions};
+use super::sessions::{OwnSession, SessionKey};
 use super::{acknowledgements, batches};
 use crate::call::{Call, partition_id, signed};
 use crate::codec::share_fetch::{
@@ -140,7 +140,7 @@ async fn serve(call: &Call, asked: Asked, mut fetch: Option<Fetch<'_>>) -> Resul
     let member = MemberId::new(asked.member_id.unwrap_or_default());
     let member = member.map_err(|error| Failure::new(ErrorCode::InvalidRequest, format!("member ID: {error}")))?;
     let key = SessionKey { group: permit.target().clone(), member, user: call.access.identity().user().cloned() };
-    let sessions = Sessions::of(&call.node);
+    let sessions = &call.shared.share_sessions;
     let refusal = |code| Failure { code, message: None };
     if asked.epoch == OPEN {
         let fetch = fetch.as_mut().ok_or(refusal(INVALID_SHARE_SESSION_EPOCH))?;

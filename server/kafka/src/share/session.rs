@@ -154,7 +154,7 @@ impl Exchange<'_> {
 
     /// Authorizes the use of a partition that this broker leads. Returns the member of its queue, if that runs.
     async fn member(&mut self, partition: LogIdentity) -> Result<Option<&mut ShareMember>, Box<v1::Error>> {
-        let Call { node, access, client_id, .. } = self.call;
+        let Call { node, shared, access, client_id, .. } = self.call;
         let LogIdentity { topic_id, partition } = partition;
         access.renew(&mut self.permit)?;
         let (hosted, topic) = locate::find::<ReadTopic>(&node.plane, access, &TopicSelector::Id(topic_id), partition)?;
@@ -171,7 +171,7 @@ impl Exchange<'_> {
         let Some(queue) = queue else { return Ok(None) };
         let admission = Admission::new(access, &self.permit, &topic, &queue)?;
         if !self.session.members.contains_key(&topic_id) {
-            let joined = ShareMember::join(node, admission, &self.session.member_id, client_id).await;
+            let joined = ShareMember::join(node, &shared.queues, admission, &self.session.member_id, client_id).await;
             self.session.members.extend(joined.map(|member| (topic_id, member)));
         }
         Ok(self.session.members.get_mut(&topic_id).filter(|member| member.reads(&queue)))

@@ -43,10 +43,6 @@ pub(crate) struct OwnSession {
 }
 
 impl Sessions {
-    pub(crate) fn of(node: &Node) -> &Arc<Self> {
-        node.plane.extensions.get_or_init(Arc::default)
-    }
-
     /// Stops deliveries, and waits briefly until no session holds records.
     pub(crate) async fn drain(&self) {
         self.draining.send_replace(true);

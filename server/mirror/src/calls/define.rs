@@ -5,8 +5,9 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::{AlterCluster, AlterSecurity};
+use tidelog_broker::amqp_topology::AmqpTopology;
 use tidelog_broker::cluster::describe;
-use tidelog_broker::mirrors::{Changes, DeletionCheck};
+use tidelog_broker::mirrors::Changes;
 use tidelog_broker::queues::owner;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
@@ -219,14 +220,13 @@ pub(super) async fn pause_mirror(
 
 pub(super) async fn delete_mirror(
     node: &Node,
+    topology: &dyn AmqpTopology,
     access: &Access,
     request: v1::DeleteMirrorRequest,
 ) -> Result<v1::DeleteMirrorResponse, v1::Error> {
     let permit = access.permit(())?;
     let (name, mirror) = existing(node, &request.name).await?;
-    if let Some(check) = node.plane.extensions.get::<DeletionCheck>() {
-        check.0(name.clone()).await.map_err(invalid)?;
-    }
+    topology.check_mirror_deletion(node, &name).await.map_err(invalid)?;
     let change = MirrorChange::DeleteMirror { source_cluster: mirror.definition.source_cluster };
     apply(node, &permit, &name, change).await.map(|()| v1::DeleteMirrorResponse {})
 }

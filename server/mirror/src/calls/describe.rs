@@ -10,6 +10,7 @@ use tidelog_proto::security::{Name, Operation, Resource};
 use tidelog_raft::metadata::{MetadataState, Mirror, MirrorPhase};
 
 use super::existing;
+use crate::progress::AllProgress;
 use crate::run::topics_of;
 use crate::{differences, status};
 
@@ -26,6 +27,7 @@ pub(super) async fn list_mirrors(
 
 pub(super) async fn describe_mirror(
     node: &Node,
+    progress: &AllProgress,
     access: &Access,
     request: v1::DescribeMirrorRequest,
 ) -> Result<v1::DescribeMirrorResponse, v1::Error> {
@@ -33,9 +35,9 @@ pub(super) async fn describe_mirror(
     let (name, mirror) = existing(node, &request.name).await?;
     let refresh = request.refresh && access.may(Operation::Alter, Resource::Cluster);
     let mut report = if request.only_local {
-        status::local(node, &name, refresh)
+        status::local(node, &progress.of(&name), &name, refresh)
     } else {
-        status::gather(node, &name, refresh).await
+        status::gather(node, &progress.of(&name), &name, refresh).await
     };
     report.partitions.retain(|partition| access.sees_topic(&partition.topic));
     report.groups.retain(|group| access.sees_group(&group.name));

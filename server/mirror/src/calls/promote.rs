@@ -10,6 +10,7 @@ use tidelog_proto::security::{Name, Operation, Resource};
 use tidelog_raft::metadata::{MetadataState, Mirror, MirrorChange, MirrorError, MirrorPhase};
 
 use super::{apply, existing, invalid};
+use crate::progress::AllProgress;
 use crate::run::{TopicCopy, topics_of};
 use crate::{differences, status};
 
@@ -21,6 +22,7 @@ const ENDING: &str = "the brokers are ending the copy";
 
 pub(super) async fn promote_mirror(
     node: &Node,
+    progress: &AllProgress,
     access: &Access,
     request: v1::PromoteMirrorRequest,
 ) -> Result<v1::PromoteMirrorResponse, v1::Error> {
@@ -39,7 +41,7 @@ pub(super) async fn promote_mirror(
     let copying = chosen.values().filter(|copy| copy.mirrored.phase == MirrorPhase::Copying);
     let copying: BTreeSet<_> = copying.map(|copy| copy.topic.name.as_str()).collect();
     let has_begun = copying.is_empty() && (mirror.is_promoted || !is_whole);
-    let mut report = status::gather(node, &name, !has_begun && !request.force).await;
+    let mut report = status::gather(node, &progress.of(&name), &name, !has_begun && !request.force).await;
     report.partitions.retain(|partition| is_whole || chosen.contains_key(partition.topic.as_str()));
     differences::retain_topics(&mut report.differences, |topic| copying.contains(topic));
     let mut differences = if has_begun { Vec::new() } else { report.differences.clone() };

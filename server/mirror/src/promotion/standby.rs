@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message as _;
-use tidelog_broker::amqp_topology::{ContinuedQueue, Import, ImportMode, topology};
+use tidelog_broker::amqp_topology::{ContinuedQueue, Import, ImportMode};
 use tidelog_broker::mirrors::Changes;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{Effect, Name, Operation, Resource};
@@ -122,7 +122,7 @@ async fn import_amqp(
     });
     let topics = copies.iter().map(|copy| (copy.mirrored.source_id, copy.topic.id)).collect();
     let import = Import { saved, mode: ImportMode::Replace, queues: queues.collect(), topics };
-    match topology(run.node()).map_err(|error| error.message)?.import(run.node(), import).await {
+    match run.amqp_topology.import(run.node(), import).await {
         Ok(imported) => {
             omissions.extend(imported.lost_queues.first().map(|first| {
                 let count = imported.lost_queues.len();

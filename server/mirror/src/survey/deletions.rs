@@ -95,7 +95,7 @@ fn has_diverged(copy: &TopicCopy<'_>) -> bool {
 
 /// Stops a copy that was longer than the source's topic, which can no longer refute that. Returns whether it was.
 async fn stop_if_in_doubt(run: &Run, copy: TopicCopy<'_>) -> Result<bool, String> {
-    let reports = status::gather(run.node(), &run.changes.name, false).await.partitions;
+    let reports = status::gather(run.node(), &run.progress, &run.changes.name, false).await.partitions;
     let mut of_topic = reports.iter().filter(|report| report.topic == copy.topic.name.as_str());
     // A stop that a leader has stored since the round began has no such problem, but counts too.
     let state = run.changes.state();

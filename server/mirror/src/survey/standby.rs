@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tidelog_broker::amqp_topology::{LatestRecords, StoredQueue, may_have_bindings, topology};
+use tidelog_broker::amqp_topology::{LatestRecords, StoredQueue, may_have_bindings};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
 use tidelog_proto::security::{AMQP_TOPIC, AccessMode, Name};
@@ -139,7 +139,7 @@ impl Standby {
     }
 
     async fn read_amqp(&mut self, run: &Run, native: &Native) -> Result<Option<Bytes>, Unreadable> {
-        let topology = topology(run.node()).map_err(|error| Unreadable::Failed(error.message))?;
+        let topology = &run.amqp_topology;
         let mut amqp = self.amqp.take().unwrap_or_default();
         let mut records = native.amqp_records(amqp.next_offset).await?;
         if records.is_whole {

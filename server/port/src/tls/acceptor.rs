@@ -17,7 +17,6 @@ use tidelog_broker::config::BrokerConfig;
 use tidelog_broker::connections::ByteStream;
 use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::socket::Socket;
-use tidelog_broker::data_plane::DataPlane;
 use tokio_rustls::TlsAcceptor;
 
 use super::authority::{Authority, BROKER_NAME, DAY};
@@ -67,11 +66,6 @@ struct Certificates {
 }
 
 impl Acceptor {
-    /// Returns the acceptor of a broker; `None` if TLS is off.
-    pub fn of(plane: &DataPlane) -> Option<&Self> {
-        plane.extensions.get()
-    }
-
     /// Loads the certificates. `host` is the advertised host name or IP address.
     pub fn new(config: &Arc<BrokerConfig>, secret: &ClusterSecret, host: &str) -> Result<Self, TlsError> {
         let usual = [host.trim_matches(['[', ']']), "localhost", "127.0.0.1", "::1"].map(str::to_owned);

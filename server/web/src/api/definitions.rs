@@ -75,7 +75,7 @@ pub(super) async fn create_queue(mut call: Call<'_>) -> Result<Reply> {
         ..Default::default()
     };
     let put = async {
-        handover::before_change(cluster.node(), &access, &request).await?;
+        handover::before_change(cluster.node(), cluster.queue_tasks(), &access, &request).await?;
         put_queue(cluster.node(), &access, request.clone()).await
     };
     let answer = change(put).await?.map_err(|error| Failure::from(error).of_change())?;

@@ -16,7 +16,7 @@ use crate::amqp::cluster::{Cluster, FORMER_WRITER, named, signed};
 use crate::users::{Users as _, ana, until};
 
 fn is_stuck(cluster: &Cluster, queue: &str) -> bool {
-    tidelog_amqp::findings(cluster.broker(1).node()).iter().any(|it| it.group.as_deref() == Some(queue))
+    cluster.broker(1).amqp().findings().iter().any(|it| it.group.as_deref() == Some(queue))
 }
 
 /// Waits until queues have `count` messages together, and fails if a dead letter is dropped.
@@ -275,7 +275,7 @@ async fn an_incomplete_import_holds_letters_and_confirms_no_message_without_a_ro
     cluster.brokers.allow("all vhost:/, deny write topic:other").await;
     assert_eq!(cluster.manage(&cluster.ana, "PUT", "imports/%2F", json!({})).await.0, 401);
     assert_eq!(cluster.manage(&cluster.admin, "PUT", "imports/%2F", json!({})).await.0, 204);
-    let findings = || tidelog_amqp::findings(cluster.broker(1).node());
+    let findings = || cluster.broker(1).amqp().findings();
     let is_reported = || findings().iter().any(|it| it.message.starts_with("an import into vhost '/' is incomplete"));
     assert!(is_reported());
     client

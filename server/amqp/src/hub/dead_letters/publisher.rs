@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::connections::Attempts;
-use tidelog_broker::queues::managed::QueueManager as _;
+use tidelog_broker::queue_manager::QueueManager as _;
 use tidelog_broker::queues::owner::barred_from;
 use tidelog_broker::removal::Removal;
 use tidelog_client::{Operation, Resource};

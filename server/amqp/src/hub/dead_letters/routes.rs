@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use tidelog_broker::access::Access;
+use tidelog_broker::queue_manager::QueueManager as _;
 use tidelog_broker::queues::calls::definition::put_queue;
-use tidelog_broker::queues::managed::QueueManager as _;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::TopicName;
 use tokio::time::timeout;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tidelog_broker::access::permission::DeleteGroup;
 use tidelog_broker::access::permit::Permit;
-use tidelog_broker::queues::managed::QueueManager as _;
+use tidelog_broker::queue_manager::QueueManager as _;
 use tidelog_broker::queues::share::handover;
 use tidelog_broker::removal::Removal;
 use tokio::time::timeout;
@@ -77,9 +77,13 @@ impl QueueDeleter {
             return self.declarations.remove(vec![queue.id]).await.map(|()| messages);
         }
 
-        let unshared =
-            Box::pin(handover::before_deletion(self.cluster.node(), self.cluster.own_access(), queue.native.as_str()))
-                .await;
+        let unshared = Box::pin(handover::before_deletion(
+            self.cluster.node(),
+            &self.cluster.home().queues,
+            self.cluster.own_access(),
+            queue.native.as_str(),
+        ))
+        .await;
         unshared.map_err(|error| fault!(PreconditionFailed, "{}", error.message))?;
 
         if if_empty {

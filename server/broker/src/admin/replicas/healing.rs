@@ -35,17 +35,19 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The message of the alert, if the last round has met an obstacle.
-#[derive(Default)]
-struct Blocked(Mutex<Option<String>>);
+#[derive(Debug, Default)]
+pub struct HealingAlert(Mutex<Option<String>>);
 
-/// Reports problems that self-healing cannot solve.
-pub fn finding(node: &Node) -> Option<Finding> {
-    let message = node.plane.extensions.get::<Blocked>()?.0.lock().clone()?;
-    Some(Finding { rule: AlertRule::HealBlocked, group: None, message })
+impl HealingAlert {
+    /// Reports problems that self-healing cannot solve.
+    pub fn finding(&self) -> Option<Finding> {
+        let message = self.0.lock().clone()?;
+        Some(Finding { rule: AlertRule::HealBlocked, group: None, message })
+    }
 }
 
 /// Heals the cluster whenever this broker is its controller. Never returns.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>, alert: Arc<HealingAlert>) {
     let mut watch = Watch::default();
     let mut pause = PAUSE_MIN;
     loop {
@@ -55,11 +57,11 @@ pub(crate) async fn run(node: Arc<Node>) {
         let is_controller = node.metadata.leadership().borrow().is_serving;
         let Some(policy) = Policy::of(&state).filter(|_| is_controller) else {
             watch = Watch::default();
-            report(&node, &state, &[]);
+            report(&node, &alert, &state, &[]);
             continue;
         };
         let plan = examine(&node, state.clone(), policy, &mut watch).await;
-        report(&node, &state, &plan.obstacles);
+        report(&node, &alert, &state, &plan.obstacles);
         if plan.moves.is_empty() {
             pause = (policy.delay / 10).clamp(PAUSE_MIN, PAUSE_MAX);
         } else if timeout(START_TIMEOUT, start(&node, &state, &plan.moves)).await.is_err() {
@@ -109,13 +111,13 @@ async fn start(node: &Node, state: &MetadataState, moves: &[PlannedMove]) {
     }
 }
 
-fn report(node: &Node, state: &MetadataState, obstacles: &[Obstacle]) {
+fn report(node: &Node, alert: &HealingAlert, state: &MetadataState, obstacles: &[Obstacle]) {
     let message = obstacles.split_first().map(|(first, others)| match others.len() {
         0 => describe(state, *first),
         more => format!("{} (and {more} more)", describe(state, *first)),
     });
     node.plane.metrics.heal_blocked.set(i64::from(message.is_some()));
-    *node.plane.extensions.get_or_init(Blocked::default).0.lock() = message;
+    *alert.0.lock() = message;
 }
 
 fn describe(state: &MetadataState, obstacle: Obstacle) -> String {

@@ -28,7 +28,7 @@ use crate::cluster::change::propose;
 use crate::cluster::create_topics::create;
 use crate::cluster::describe;
 use crate::queues::commands::Command;
-use crate::queues::managed::manager;
+use crate::queues::commands::QueueTasks;
 use crate::queues::record::{delay_max, retention_of};
 use crate::queues::{holds, owner};
 use crate::replicas::Node;
@@ -50,11 +50,12 @@ pub async fn permitted<P: Permission<Target = GroupId>>(
 /// Authorizes an operation on a queue, and returns the queue and its task.
 pub(super) async fn task<P: Permission<Target = GroupId>>(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     name: &str,
 ) -> Result<(Arc<Queue>, mpsc::Sender<Command>, Permit<P>), CallError> {
     let (queue, permit) = permitted(node, access, name).await?;
-    let mut running = node.queues().running.subscribe();
+    let mut running = tasks.running.subscribe();
     drop(timeout(METADATA_LAG_MAX, running.wait_for(|running| running.contains_key(&queue.name))).await);
     let task = running.borrow().get(&queue.name).cloned();
     Ok((
@@ -427,7 +428,7 @@ fn listing(node: &Node, state: &MetadataState, queue: &Queue) -> v1::QueueListin
         value: queue.configs.in_force(key).to_string(),
         is_default: queue.configs.iter().all(|(name, _)| name != key.name),
     };
-    let management = manager(node).and_then(|manager| manager.management(queue));
+    let management = node.queue_manager().and_then(|manager| manager.management(queue));
     v1::QueueListing {
         name: queue.name.to_string(),
         topic: topic(queue.topic_id).unwrap_or_default(),

@@ -21,6 +21,7 @@ use crate::access::Access;
 use crate::access::permission::{DescribeTopic, NamedTopic, Permission, ReadGroup, ReadTopic, SeekGroup};
 use crate::cold::ReadFailure;
 use crate::queues::commands::Command;
+use crate::queues::commands::QueueTasks;
 use crate::queues::dispatcher::Changed;
 use crate::queues::history::History;
 use crate::queues::partition::{LedPartition, now};
@@ -54,6 +55,7 @@ struct Page {
 
 pub async fn list(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::ListRecordsRequest,
 ) -> Result<v1::ListRecordsResponse, CallError> {
@@ -66,7 +68,8 @@ pub async fn list(
     let states =
         states.ok_or_else(|| invalid_request("a state is unknown to this broker", Some("states".to_owned())))?;
     let states: Arc<[RecordState]> = states.into_iter().collect();
-    let (queue, _) = LedQueue::open::<ReadGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+    let (queue, _) =
+        LedQueue::open::<ReadGroup, ReadTopic>(node, tasks, access, &request.queue, request.partition).await?;
     let end = queue.visit(|led| led.end()).await?;
     let range = Offset::new(request.from_offset)..request.to_offset.map_or(end, |to| end.min(Offset::new(to)));
     let (wanted, member) = (Arc::clone(&states), Some(request.member).filter(|member| !member.is_empty()));
@@ -130,6 +133,7 @@ fn read_page(reader: &RecordReader, offsets: &[Offset], filter: Option<&Filter>)
 
 pub async fn change(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::ChangeRecordsRequest,
 ) -> Result<v1::ChangeRecordsResponse, CallError> {
@@ -138,15 +142,15 @@ pub async fn change(
     if action == RecordAction::Unspecified {
         return Err(invalid_request("the action is missing, or unknown to this broker", Some("action".to_owned())));
     }
-    let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
-    let mut offsets: Vec<Offset> = request.offsets.into_iter().map(Offset::new).collect();
-    offsets.sort_unstable();
-    offsets.dedup();
+    let (queue, end) =
+        LedQueue::open::<SeekGroup, ReadTopic>(node, tasks, access, &request.queue, request.partition).await?;
+    let offsets: BTreeSet<Offset> = request.offsets.into_iter().map(Offset::new).collect();
     if let Some(last) = offsets.last() {
         check_below(*last, end, end)?;
         queue.require_stable(last.next()).await?;
     }
-    let (mut left, mut response) = (queue.terms(offsets).await?, v1::ChangeRecordsResponse::default());
+    let mut left = queue.terms(offsets.into_iter().collect()).await?;
+    let mut response = v1::ChangeRecordsResponse::default();
     // A reset is the way to deliver a duplicate itself.
     let follows_duplicates = request.follow_duplicates && action != RecordAction::Reset;
     if let ([(offset, Some(terms))], true) = (&left[..], follows_duplicates) {
@@ -208,10 +212,12 @@ pub async fn change(
 
 pub async fn seek(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::SeekQueueRequest,
 ) -> Result<v1::SeekQueueResponse, CallError> {
-    let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+    let (queue, end) =
+        LedQueue::open::<SeekGroup, ReadTopic>(node, tasks, access, &request.queue, request.partition).await?;
     let offset = Offset::new(request.offset);
     check_below(offset, end.next(), end)?;
     queue.require_stable(offset).await?;
@@ -230,12 +236,13 @@ pub async fn seek(
 
 pub async fn wait(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::AwaitRecordRequest,
 ) -> Result<v1::AwaitRecordResponse, CallError> {
     let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
     let (queue, end) =
-        LedQueue::open::<ReadGroup, DescribeTopic>(node, access, &request.queue, request.partition).await?;
+        LedQueue::open::<ReadGroup, DescribeTopic>(node, tasks, access, &request.queue, request.partition).await?;
     let mut offset = Offset::new(request.offset);
     check_below(offset, end, end)?;
     if !queue.becomes_stable(offset.next(), deadline).await? {
@@ -244,7 +251,7 @@ pub async fn wait(
     }
     loop {
         // The caller may have lost its permissions while it waited.
-        let (found, ..) = task::<ReadGroup>(node, access, &request.queue).await?;
+        let (found, ..) = task::<ReadGroup>(node, tasks, access, &request.queue).await?;
         readable::<DescribeTopic>(node, access, &found)?;
         let terms = queue.terms(vec![offset]).await?.pop().and_then(|(_, terms)| terms);
         let look = move |led: &mut LedPartition| {
@@ -316,6 +323,7 @@ impl<'a> LedQueue<'a> {
     /// handle to the queue's state there, and the partition's high watermark.
     pub(super) async fn open<Q, T>(
         node: &'a Node,
+        tasks: &QueueTasks,
         access: &Access,
         queue: &str,
         partition: u32,
@@ -324,7 +332,7 @@ impl<'a> LedQueue<'a> {
         Q: Permission<Target = GroupId>,
         T: Permission<Target = NamedTopic>,
     {
-        let (queue, task, _) = task::<Q>(node, access, queue).await?;
+        let (queue, task, _) = task::<Q>(node, tasks, access, queue).await?;
         readable::<T>(node, access, &queue)?;
         let count = node.metadata.state().borrow().topic(queue.topic_id).map_or(0, |topic| topic.partition_count());
         if partition >= count {

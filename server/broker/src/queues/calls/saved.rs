@@ -8,6 +8,7 @@ use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
 use super::records::{LedQueue, check_below};
 use crate::access::Access;
 use crate::access::permission::{DescribeGroup, ReadTopic, SeekGroup};
+use crate::queues::commands::QueueTasks;
 use crate::queues::dispatcher::Changed;
 use crate::queues::partition::{LedPartition, now};
 use crate::replicas::Node;
@@ -18,11 +19,12 @@ const PAGE_RECORDS: usize = 10_000;
 
 pub async fn export(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::ExportQueueRequest,
 ) -> Result<v1::ExportQueueResponse, CallError> {
     let (queue, _) =
-        LedQueue::open::<DescribeGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+        LedQueue::open::<DescribeGroup, ReadTopic>(node, tasks, access, &request.queue, request.partition).await?;
     let page = move |led: &mut LedPartition| {
         let read_offset = request.read_offset.map_or(led.dispatcher.records().position(), Offset::new);
         // A new leader, or a seek back, can put the queue behind. It then cannot tell which of the records below `read_offset` are settled.
@@ -39,6 +41,7 @@ pub async fn export(
 
 pub async fn import(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::ImportQueueRequest,
 ) -> Result<v1::ImportQueueResponse, CallError> {
@@ -47,7 +50,8 @@ pub async fn import(
     if !records.is_sorted_by(|first, second| first.offset < second.offset) {
         return Err(invalid_request("the offsets must ascend", Some("records".to_owned())));
     }
-    let (queue, end) = LedQueue::open::<SeekGroup, ReadTopic>(node, access, &request.queue, request.partition).await?;
+    let (queue, end) =
+        LedQueue::open::<SeekGroup, ReadTopic>(node, tasks, access, &request.queue, request.partition).await?;
     if let Some(last) = records.last().map(|last| Offset::new(last.offset)) {
         check_below(last, end, end)?;
         queue.require_stable(last.next()).await?;

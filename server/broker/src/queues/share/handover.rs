@@ -16,30 +16,41 @@ use crate::access::Access;
 use crate::access::permission::{AlterGroup, DeleteGroup, Permission};
 use crate::access::permit::Permit;
 use crate::cluster::change;
+use crate::queues::commands::QueueTasks;
 use crate::replicas::Node;
 
 /// Prepares a request that may change `share_group`.
-pub async fn before_change(node: &Node, access: &Access, request: &v1::PutQueueRequest) -> Result<(), v1::Error> {
+pub async fn before_change(
+    node: &Node,
+    tasks: &QueueTasks,
+    access: &Access,
+    request: &v1::PutQueueRequest,
+) -> Result<(), v1::Error> {
     let state = node.metadata.state().borrow().clone();
     let Some(queue) = shared_queue(&state, &request.name) else { return Ok(()) };
     let changes: Vec<_> = request.configs.iter().map(|it| canonical_queue_config(&it.key, it.value.clone())).collect();
     if queue.configs.altered(&changes).is_ok_and(|after| after.share_group() != queue.configs.share_group()) {
         let permit = access.permit::<AlterGroup>(queue.name.clone())?;
-        hand_over(node, &permit, queue).await?;
+        hand_over(node, tasks, &permit, queue).await?;
     }
     Ok(())
 }
 
 /// Prepares the deletion of a queue.
-pub async fn before_deletion(node: &Node, access: &Access, name: &str) -> Result<(), v1::Error> {
+pub async fn before_deletion(node: &Node, tasks: &QueueTasks, access: &Access, name: &str) -> Result<(), v1::Error> {
     let state = node.metadata.state().borrow().clone();
     let Some(queue) = shared_queue(&state, name) else { return Ok(()) };
     let permit = access.permit::<DeleteGroup>(queue.name.clone())?;
-    hand_over(node, &permit, queue).await
+    hand_over(node, tasks, &permit, queue).await
 }
 
-async fn hand_over(node: &Node, permit: &Permit<impl Permission>, queue: &Queue) -> Result<(), v1::Error> {
-    let partitions = leaders::describe_unused(node, &queue.name).await?.partitions;
+async fn hand_over(
+    node: &Node,
+    tasks: &QueueTasks,
+    permit: &Permit<impl Permission>,
+    queue: &Queue,
+) -> Result<(), v1::Error> {
+    let partitions = leaders::describe_unused(node, tasks, &queue.name).await?.partitions;
     if partitions.is_empty() {
         // Another call has deleted the queue meanwhile.
         return Ok(());

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::access::Access;
 use crate::queues::calls;
+use crate::queues::commands::QueueTasks;
 use crate::replicas::Node;
 use crate::reply_error::CallError;
 
@@ -22,13 +23,17 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(50);
 
 /// Returns all partitions of a queue, in order, and its members.
-pub async fn describe(node: &Node, queue: &GroupId) -> Result<v1::DescribeQueueResponse, v1::Error> {
+pub async fn describe(
+    node: &Node,
+    tasks: &QueueTasks,
+    queue: &GroupId,
+) -> Result<v1::DescribeQueueResponse, v1::Error> {
     retried(|| async {
         let state = node.metadata.state().borrow().clone();
         let mut all = v1::DescribeQueueResponse::default();
         let Some(topic) = state.queue(queue).and_then(|queue| state.topic(queue.topic_id)) else { return Ok(all) };
         let leaders: BTreeSet<_> = topic.partitions().filter_map(|(it, _)| node.leadership(it)?.leader).collect();
-        for part in try_join_all(leaders.into_iter().map(|leader| describe_at(node, leader, queue))).await? {
+        for part in try_join_all(leaders.into_iter().map(|leader| describe_at(node, tasks, leader, queue))).await? {
             all.partitions.extend(part.partitions);
             all.members.extend(part.members);
         }
@@ -41,8 +46,12 @@ pub async fn describe(node: &Node, queue: &GroupId) -> Result<v1::DescribeQueueR
 
 /// Describes a queue, and fails if it has members. The coordinator knows neither those of other protocols, nor those
 /// that have not joined again since its election.
-pub async fn describe_unused(node: &Node, queue: &GroupId) -> Result<v1::DescribeQueueResponse, v1::Error> {
-    let described = describe(node, queue).await?;
+pub async fn describe_unused(
+    node: &Node,
+    tasks: &QueueTasks,
+    queue: &GroupId,
+) -> Result<v1::DescribeQueueResponse, v1::Error> {
+    let described = describe(node, tasks, queue).await?;
     if described.members.is_empty() {
         return Ok(described);
     }
@@ -53,12 +62,21 @@ pub async fn describe_unused(node: &Node, queue: &GroupId) -> Result<v1::Describ
 }
 
 /// Moves the start of a queue in one partition.
-pub async fn seek(node: &Node, queue: &GroupId, partition: LogIdentity, offset: u64) -> Result<(), v1::Error> {
+pub async fn seek(
+    node: &Node,
+    tasks: &QueueTasks,
+    queue: &GroupId,
+    partition: LogIdentity,
+    offset: u64,
+) -> Result<(), v1::Error> {
     retried(|| async {
         let request = v1::SeekQueueRequest { queue: queue.to_string(), partition: partition.partition.get(), offset };
         let leader = node.leadership(partition).and_then(|it| it.leader).ok_or_else(unavailable)?;
         if leader == node.config.node_id {
-            return calls::records::seek(node, &Access::own(&node.plane.gate), request).await.map(drop).map_err(local);
+            return calls::records::seek(node, tasks, &Access::own(&node.plane.gate), request)
+                .await
+                .map(drop)
+                .map_err(local);
         }
         let others = node.plane.other_brokers().map_err(|_| unavailable())?;
         others.seek_queue(node.peers(), leader, request).await.map(drop)
@@ -66,10 +84,15 @@ pub async fn seek(node: &Node, queue: &GroupId, partition: LogIdentity, offset: 
     .await
 }
 
-async fn describe_at(node: &Node, leader: BrokerId, queue: &GroupId) -> Result<v1::DescribeQueueResponse, v1::Error> {
+async fn describe_at(
+    node: &Node,
+    tasks: &QueueTasks,
+    leader: BrokerId,
+    queue: &GroupId,
+) -> Result<v1::DescribeQueueResponse, v1::Error> {
     let request = v1::DescribeQueueRequest { name: queue.to_string() };
     if leader == node.config.node_id {
-        return calls::describe(node, &Access::own(&node.plane.gate), request).await.map_err(local);
+        return calls::describe(node, tasks, &Access::own(&node.plane.gate), request).await.map_err(local);
     }
     node.plane.other_brokers().map_err(|_| unavailable())?.describe_queue(node.peers(), leader, request).await
 }

@@ -23,8 +23,9 @@ use super::authorize;
 use crate::access::Access;
 use crate::access::permission::{ReadGroup, ReadTopic};
 use crate::access::permit::{Denied, Permit};
-use crate::queues::calls::{CLIENT_ID_BYTES_MAX, next_stream};
+use crate::queues::calls::CLIENT_ID_BYTES_MAX;
 use crate::queues::commands::Command;
+use crate::queues::commands::QueueTasks;
 pub use crate::queues::members::Pull;
 use crate::queues::members::StreamId;
 use crate::queues::task::not_leader;
@@ -96,13 +97,19 @@ impl<'a> Admission<'a> {
 impl ShareMember {
     /// Joins a queue; `None` if it has not started on this broker yet. The caller must check its admission again
     /// before each pull and acknowledgement.
-    pub async fn join(node: &Node, Admission(queue): Admission<'_>, id: &MemberId, client_id: &str) -> Option<Self> {
-        let task = node.queues().running.borrow().get(&queue.name).cloned()?;
+    pub async fn join(
+        node: &Node,
+        tasks: &QueueTasks,
+        Admission(queue): Admission<'_>,
+        id: &MemberId,
+        client_id: &str,
+    ) -> Option<Self> {
+        let task = tasks.running.borrow().get(&queue.name).cloned()?;
         let lock_duration = node.metadata.state().borrow().queue(&queue.name)?.configs.policy().lock;
         let client_id = client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES_MAX)].to_owned();
         let open = v1::ConsumeOpen { member_id: id.to_string(), client_id, ..Default::default() };
         let (sender, answers) = mpsc::unbounded_channel();
-        let stream = next_stream(node);
+        let stream = tasks.next_stream();
         task.send(Command::Join(stream, open, sender)).await.ok()?;
         Some(Self {
             queue: queue.name.clone(),

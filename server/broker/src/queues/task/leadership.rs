@@ -165,7 +165,7 @@ impl QueueTask {
             generation: self.last_generation,
             place: ReadPlace::at(dispatcher.records().position()),
             dispatcher,
-            share: self.node.queues().budget.share(self.identity(number), memory_bytes_max),
+            share: self.tasks.budget.share(self.identity(number), memory_bytes_max),
             reader: RecordReader {
                 hosted: Arc::clone(&open.hosted),
                 chunk: None,

@@ -15,7 +15,7 @@ impl QueueTask {
     /// Notes that the last report is outdated.
     pub(super) fn mark_changed(&mut self) {
         if std::mem::take(&mut self.is_reported) {
-            self.node.queues().mark_changed(&self.queue.name);
+            self.tasks.mark_changed(&self.queue.name);
         }
     }
 

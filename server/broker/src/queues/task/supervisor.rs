@@ -9,6 +9,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
 use super::QueueTask;
+use crate::queues::commands::QueueTasks;
 use crate::queues::monitor;
 use crate::replicas::Node;
 
@@ -35,27 +36,28 @@ enum Change {
 }
 
 /// Starts and stops tasks as queues are created and deleted, until the node stops.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(node: Arc<Node>, queues: Arc<QueueTasks>) {
     let (mut metadata, mut stopping) = (node.metadata.state(), node.stopping.subscribe());
     let (mut tasks, mut known) = (BTreeMap::<GroupId, Running>::new(), Known::default());
-    let mut monitor = std::pin::pin!(monitor::run(&node));
+    let mut monitor = std::pin::pin!(monitor::run(&node, &queues));
     loop {
         let now = metadata.borrow_and_update().clone();
         for change in known.follow(&now) {
             match change {
                 Change::Start(queue) => {
                     let ((commands, receiver), name) = (mpsc::channel(COMMANDS_MAX), queue.name.clone());
-                    node.queues().running.send_modify(|running| drop(running.insert(name.clone(), commands)));
+                    queues.running.send_modify(|running| drop(running.insert(name.clone(), commands)));
                     let outdated = Arc::new(Notify::new());
-                    let run = QueueTask::new(Arc::clone(&node), queue).run(receiver, Arc::clone(&outdated));
-                    node.queues().mark_changed(&name);
+                    let run = QueueTask::new(Arc::clone(&node), Arc::clone(&queues), queue)
+                        .run(receiver, Arc::clone(&outdated));
+                    queues.mark_changed(&name);
                     tasks.insert(name, Running { task: node.supervisor().spawn(run), outdated });
                 }
                 Change::Refresh(name) => tasks.get(&name).into_iter().for_each(|task| task.outdated.notify_one()),
                 Change::Stop(name) => {
                     tasks.remove(&name).into_iter().for_each(|running| running.task.abort());
-                    node.queues().running.send_modify(|running| drop(running.remove(&name)));
-                    node.queues().mark_changed(&name);
+                    queues.running.send_modify(|running| drop(running.remove(&name)));
+                    queues.mark_changed(&name);
                 }
             }
         }

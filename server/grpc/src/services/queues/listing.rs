@@ -4,6 +4,7 @@ use futures_util::{StreamExt as _, stream};
 use prost::Message as _;
 use tidelog_broker::access::Access;
 use tidelog_broker::limits::USUAL_MESSAGE_BYTES_MAX;
+use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::queues::calls::{self, definition};
 use tidelog_broker::replicas::Node;
 use tidelog_broker::reply_error::CallError;
@@ -43,6 +44,7 @@ pub(super) async fn list(
 
 pub(super) async fn describe(
     node: &Node,
+    tasks: &QueueTasks,
     access: &Access,
     request: v1::DescribeQueuesRequest,
 ) -> Result<v1::DescribeQueuesResponse, CallError> {
@@ -55,7 +57,8 @@ pub(super) async fn describe(
     // Describing an unknown queue would wait for it to appear.
     names.retain(|name| access.sees_group(name) && schedule_count(node, name).is_some());
     let reports = names.into_iter().map(|name| async move {
-        let description = calls::describe(node, access, v1::DescribeQueueRequest { name: name.clone() }).await.ok();
+        let description =
+            calls::describe(node, tasks, access, v1::DescribeQueueRequest { name: name.clone() }).await.ok();
         v1::DescribedQueue { name, description }
     });
     let mut reports = stream::iter(reports).buffer_unordered(REPORTS_MAX);

@@ -116,7 +116,7 @@ async fn start_offsets(
         ),
         ..Default::default()
     };
-    let described = leaders::describe(&call.node, &queue.name).await?;
+    let described = leaders::describe(&call.node, &call.shared.queues, &queue.name).await?;
     Ok(described.partitions.into_iter().zip(topic.partitions()).map(listed).collect())
 }
 
@@ -158,7 +158,7 @@ async fn unused_queue(call: &Call, group: &GroupId, topic: &Topic) -> Result<Gro
     let permit = call.access.permit::<ReadGroup>(group.clone())?;
     let resting = || Failure::new(ErrorCode::InvalidRequest, "a mirror or a restore still sets these offsets");
     let queue = lifecycle::open(&call.node, &call.access, &permit, topic).await?.ok_or_else(resting)?;
-    leaders::describe_unused(&call.node, &queue).await?;
+    leaders::describe_unused(&call.node, &call.shared.queues, &queue).await?;
     Ok(queue)
 }
 
@@ -169,7 +169,8 @@ async fn seek(call: &Call, queue: &GroupId, topic: &Topic, start: &NewStart) -> 
     }
     let negative = |_| Failure::new(ErrorCode::InvalidRequest, "the start offset is negative");
     let offset = u64::try_from(start.start_offset).map_err(negative)?;
-    Ok(leaders::seek(&call.node, queue, LogIdentity { topic_id: topic.id, partition }, offset).await?)
+    Ok(leaders::seek(&call.node, &call.shared.queues, queue, LogIdentity { topic_id: topic.id, partition }, offset)
+        .await?)
 }
 
 async fn delete_topics(call: &Call, request: delete::Request) -> Result<Vec<DeletedTopic>, Failure> {
@@ -183,7 +184,7 @@ async fn delete_topics(call: &Call, request: delete::Request) -> Result<Vec<Dele
         let deleted = async {
             let topic = topic?;
             if let Some(queue) = queue_of(call, permit.target(), &topic).filter(|queue| queue.is_created) {
-                leaders::describe_unused(&call.node, &queue.name).await?;
+                leaders::describe_unused(&call.node, &call.shared.queues, &queue.name).await?;
             }
             lifecycle::delete_queue(&call.node, &call.access, &permit, topic.id).await.map_err(Failure::from)
         };
