@@ -23,6 +23,7 @@ OTHER_SCRIPTS = {
     "tests/compat/batches.py": "is part of tests/compat/make",
     "tests/compat/freeze_*": "record the API of a release",
     "tests/compat/make": "records the data of a release",
+    "tests/console/pictures*": "renew the screenshots in the manual",
     "tests/interop/s3/install": "installs MinIO for the tests in Rust",
     "tests/interop/s3/tiered.py": "a module of full_size.py",
 }
@@ -33,7 +34,7 @@ STARTED_BY = {
     "packaging/package": ["packaging/licences"],
     "proto/examples/check": ["proto/examples/records.py", "proto/examples/worker_test.py"],
     "proto/generator/kafka-code": ["proto/generator/kafka.py"],
-    "tests/console/run": ["tests/console/walk.mjs"],
+    "tests/console/run": ["tests/console/browser.mjs", "tests/console/topic.mjs", "tests/console/walk.mjs"],
     "tests/fuzz/run": ["tests/fuzz/rustc"],
     "tests/interop/amqp/clients.py": ["tests/interop/amqp/examples/*"],
     "tests/interop/amqp/faults.py": ["tests/interop/amqp/faults_clients.py"],
