@@ -127,7 +127,7 @@ package-check:
 
 # Run the examples of proto/examples in Python and Go
 examples *ARGS:
-    tests/all/run grpc/examples {{ ARGS }}
+    tests/all/run grpc/examples-with-go {{ ARGS }}
 
 # Run the recipes of the manual, as root
 recipes *ARGS:

@@ -47,7 +47,8 @@ jobs:
           rustup toolchain install
           sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
             tests/all/run --install --tidelog "$RUNNER_TEMP/tidelog" \
-            compat/topics compat/features '*/python' web/schema tests/slow faults/slice faults/accounts
+            compat/topics compat/features '*/python' kafka/python-others web/schema \
+            tests/slow faults/slice faults/accounts
       - if: failure()
         run: tail -n 100 target/checks/*/*.log
       - uses: actions/upload-artifact@v4

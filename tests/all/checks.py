@@ -1,4 +1,4 @@
-"""The table of all checks."""
+"""The table of all checks. tests/all/run runs any of them, and .ci/run those that every change must pass."""
 
 import re
 from dataclasses import dataclass
@@ -10,7 +10,8 @@ class Check:
     name: str
     # The time limit. It ends a check that hangs, so it allows for a first build on a busy machine.
     minutes: float
-    # A line for bash, which runs in the root of the checkout. needs.py provides the variables.
+    # A line for bash, which runs in the root of the checkout. needs.py provides the variables. .ci/run provides
+    # only TIDELOG and PYTHON.
     command: str
     # Names from needs.py, separated by spaces.
     tools: str = ""
@@ -43,6 +44,7 @@ NODE = "node npm"
 ACCOUNTS = f"cc strace venv {JAVA}"
 NAMESPACES = "root ip namespaces openssl"
 RUST_TESTS = "compiler curl jq openssl sqlite3 strace"
+README_TEST_COMMAND = "cargo test --workspace"
 
 CHECKS = [
     Check("lint/format", 10, "cargo fmt --all --check", "cargo"),
@@ -50,7 +52,8 @@ CHECKS = [
     *(Check(f"lint/{tool}", 10, f".ci/lint-scripts {tool}", NODE) for tool in ("eslint", "tsc")),
     Check("lint/workflows", 5, "actionlint", "go actionlint PYTHON"),
     Check("lint/table", 5, "tests/all/guard.py"),
-    Check("lint/readme", 1, "grep --line-regexp 'cargo test --workspace' README.md"),
+    Check("lint/readme", 1, f"grep --quiet --line-regexp --fixed-strings '{README_TEST_COMMAND}' README.md"),
+    # The fuzz targets are a workspace of their own, whose lock file must follow the dependencies of our crates.
     Check("lint/fuzz-lock", 10, "cargo update --workspace --locked --manifest-path tests/fuzz/Cargo.toml", "cargo"),
     Check("lint/planted-patch", 5, "tests/planted/run check"),
     Check("lint/kafka-code", 10, "proto/generator/kafka-code --check", "mvn"),
@@ -62,7 +65,8 @@ CHECKS = [
     Check("lint/api-code", 30, "cargo test --locked -p tidelog-proto-generator --features generate", "compiler"),
 
     Check("tests/runner", 5, "python3 tests/all/runner_test.py"),
-    Check("tests/quick", 90, "cargo test --workspace --locked", f"{RUST_TESTS} minio"),
+    # The tests compile tests/compat/client_api.rs, which fails if the client's API breaks programs of the last release.
+    Check("tests/quick", 90, README_TEST_COMMAND, f"{RUST_TESTS} minio"),
     Check("tests/slow", 90, 'tests/prove/slow "$TIDELOG"', RUST_TESTS),
     Check("tests/long", 150, 'TESTED_TIDELOG="$TIDELOG" tests/prove/long', RUST_TESTS),
     Check("tests/crash-points", 60,
@@ -110,10 +114,12 @@ CHECKS = [
       for load in ("queues", "transactions", "accounts")),
 
     Check("grpc/python", 10, '"$PYTHON" tests/interop/grpc_client.py --tidelog "$TIDELOG"'),
-    Check("grpc/examples", 30, 'proto/examples/check "$TIDELOG" "$PYTHON"', "go"),
+    Check("grpc/examples", 10, 'proto/examples/check "$TIDELOG" "$PYTHON" python'),
+    Check("grpc/examples-with-go", 30, 'proto/examples/check "$TIDELOG" "$PYTHON"', "go"),
 
     Check("kafka/batches", 5, '"$PYTHON" tests/interop/kafka_python_vectors.py --check tests/interop/from-tidelog'),
-    interop("kafka/python", 30, "kafka/clients.py kafka-python confluent-kafka aiokafka"),
+    interop("kafka/python", 10, "kafka/clients.py kafka-python"),
+    interop("kafka/python-others", 20, "kafka/clients.py confluent-kafka aiokafka"),
     interop("kafka/node", 15, "kafka/clients.py kafkajs", NODE),
     interop("kafka/go", 30, "kafka/clients.py franz-go sarama", "go"),
     interop("kafka/java", 30, "kafka/clients.py java", JAVA),

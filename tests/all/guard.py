@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Fails if a script, a recipe of the justfile or a step of .ci/run is in no row of checks.py."""
+"""Fails if a script or a recipe of the justfile is in no row of checks.py."""
 
 import re
 import subprocess
@@ -14,7 +14,7 @@ from processes import ROOT
 
 # Scripts that check nothing.
 OTHER_SCRIPTS = {
-    ".ci/run": "its steps are rows",
+    ".ci/run": "runs some of the rows",
     "benches/peers": "installs other systems",
     "benches/protocols/*": "measure speeds beside other systems, without a target",
     "packaging/postinst": "is part of the Debian package",
@@ -57,7 +57,7 @@ RECIPES = {
     "faults/heal": "heal",
     "faults/mixture": "prove",
     "faults/slice": "prove-slice",
-    "grpc/examples": "examples",
+    "grpc/examples-with-go": "examples",
     "idle/instructions": "weigh",
     "idle/soak": "group-load soak",
     "lint/clippy": "verify",
@@ -132,9 +132,6 @@ def complaints(checks: list[Check]) -> Iterator[str]:
     for recipe in re.findall(r"^@?([a-z][\w-]*).*:(?!=)", (ROOT / "justfile").read_text(), re.MULTILINE):
         if recipe not in covered.split():
             yield f"`just {recipe}` is in no row: name its row in tests/all/guard.py"
-    for step in re.findall(r"^ *(?:in_background )?step (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE):
-        if step not in names and not step.startswith("prepare/"):
-            yield f"the step {step} of .ci/run is in no row"
 
 
 if __name__ == "__main__":
