@@ -9,7 +9,6 @@ and one consumer on the broker that leads it. Messages are persistent and have 1
 
 The first seconds of each turn warm up the JVM, and do not count. The systems swap places in each round. Prints the
 median [minimum, maximum] of the rounds, and of the ratios within rounds. The defaults take about 8 minutes.
-tests/interop/amqp/faults_cluster.py names the environment variables.
 """
 
 import argparse
@@ -22,14 +21,20 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import mean, median
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/amqp"))
-from faults_cluster import PORT, Cluster, connect, jars, until
+from harness.cluster import Cluster
+from harness.commands import until
+from harness.installs import jars
+from harness.ports import free_port
+from harness.usage import processor_seconds
+from py_amqp import connect
 
 SYSTEMS = ["tidelog", "rabbitmq"]
 RATE = 2000
@@ -49,14 +54,15 @@ class System:
 
 @contextmanager
 def rabbitmq(folder: Path, home: Path, brokers: int) -> Iterator[System]:
-    """Runs a cluster with its own epmd, on the ports after Tidelog's."""
-    port, nodes = PORT + 10, [f"perftest{it}@localhost" for it in range(brokers)]
+    """Runs a cluster with its own epmd."""
+    port = free_port()
+    nodes = [f"perftest{it}@localhost" for it in range(brokers)]
     environment = {
         "PATH": f"{folder}/lib/rabbitmq/sbin:{folder}/bin:{os.environ['PATH']}",
         "HOME": str(home),
         "LANG": "C.UTF-8",
         "ERL_EPMD_ADDRESS": "127.0.0.1",
-        "ERL_EPMD_PORT": str(port + 6),
+        "ERL_EPMD_PORT": str(free_port()),
         "ERL_AFLAGS": "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
         "RABBITMQ_MNESIA_BASE": f"{home}/rabbitmq",
         "RABBITMQ_LOG_BASE": str(home),
@@ -82,7 +88,7 @@ def rabbitmq(folder: Path, home: Path, brokers: int) -> Iterator[System]:
                 "cluster_formation.peer_discovery_backend = classic_config\n"
                 + "".join(f"cluster_formation.classic_config.nodes.{n} = {it}\n" for n, it in enumerate(nodes, 1))
             )
-            start("rabbitmq-server", nodename=node, config_file=file, dist_port=port + 3 + number)
+            start("rabbitmq-server", nodename=node, config_file=file, dist_port=free_port())
         until("RabbitMQ has started", lambda: sum("Server startup complete" in it for it in logs()) == brokers, 300)
         print(re.findall(r"RabbitMQ \S+ on Erlang.*", logs()[0])[0], file=sys.stderr)
         yield System("rabbitmq", port, [int((home / f"rabbitmq/{it}.pid").read_text()) for it in nodes])
@@ -96,7 +102,7 @@ def new_queue(cluster: Cluster, system: System, queue: str) -> Iterator[int]:
         channel.queue_declare(queue, durable=True, auto_delete=False, arguments=arguments)
         if system.name == "tidelog":
             cluster.wait_until_healthy()
-            partition = cluster.partition(queue)
+            partition = cluster.partitions(queue)[0]
             port, replicas = cluster.ports[partition["leader"]], len(partition["replicas"])
         else:
             configs = cluster.home.glob("rabbitmq/*/quorum/*/*/config")
@@ -104,11 +110,6 @@ def new_queue(cluster: Cluster, system: System, queue: str) -> Iterator[int]:
         assert replicas == len(system.pids), f"{queue} of {system.name} has {replicas} replicas"
         yield port
         channel.queue_delete(queue)
-
-
-def processor_us(pids: Iterable[int]) -> float:
-    ticks = (Path(f"/proc/{it}/stat").read_text().rsplit(")", 1)[1].split()[11:13] for it in pids)
-    return sum(int(user) + int(system) for user, system in ticks) * 1e6 / os.sysconf("SC_CLK_TCK")
 
 
 def figures(load: str, lines: list[str], brokers_us: float, client_us: float) -> dict[str, float]:
@@ -142,7 +143,7 @@ def turn(cluster: Cluster, system: System, load: str, options: argparse.Namespac
             log.write(line)
             if "confirmed: " in line:
                 lines.append(line)
-                samples.append((time.monotonic(), processor_us(system.pids), processor_us([client.pid])))
+                samples.append((time.monotonic(), 1e6 * processor_seconds(*system.pids), 1e6 * processor_seconds(client.pid)))
             if len(lines) == end:
                 break
         client.kill()
@@ -154,10 +155,10 @@ def turn(cluster: Cluster, system: System, load: str, options: argparse.Namespac
 
 def measure(brokers: int, options: argparse.Namespace) -> Rows:
     rows: Rows = {}
-    with Cluster(options.program, brokers) as cluster, ExitStack() as stack:
+    with Cluster(options.program, brokers, keep_after_failure=True) as cluster, ExitStack() as stack:
         systems = []
         if "tidelog" in options.systems:
-            systems.append(System("tidelog", PORT, [it.pid for it in cluster.brokers.values()]))
+            systems.append(System("tidelog", cluster.ports[1], [it.pid for it in cluster.brokers.values()]))
         if "rabbitmq" in options.systems:
             systems.append(stack.enter_context(rabbitmq(options.rabbitmq_dir.resolve(), cluster.home, brokers)))
         # Latency comes first, so that it does not pay for deleting the files of a turn at full speed.

@@ -21,9 +21,10 @@ from contextlib import suppress
 from pathlib import Path
 from xml.etree import ElementTree
 
-sys.path.extend(str(Path(__file__).resolve().parents[2] / "tests/interop" / name) for name in ("kafka", "s3"))
-from cluster import run, until
-from tiered import BUCKET, MIB, PASSWORD, USER, TieredBrokers, install_minio
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/s3"))
+from harness.commands import run, until
+from tiered import BUCKET, MIB, PASSWORD, USER, TieredCluster, install_minio
 
 DELAY_MS = 30
 # As many as a broker runs for one consumer.
@@ -114,13 +115,13 @@ def plain_speed(port, objects, range_bytes):
 
 
 def downloaded(cluster):
-    return cluster.metric(1, "tier_downloaded_bytes_total")
+    return cluster.metrics(1)["tier_downloaded_bytes_total"]
 
 
 def replay_speed(cluster, size_mib):
     """Times one pass from the start of its process, as for curl. It decodes each record. Also counts its downloads."""
     before = downloaded(cluster)
-    requests_before = cluster.metric(1, "tier_requests_total")
+    requests_before = cluster.metrics(1)["tier_requests_total"]
     begun = time.monotonic()
     marks = cluster.tidelog("consume", "cold", "--offsets", "0:end", "--format", ".")
     seconds = time.monotonic() - begun
@@ -129,7 +130,7 @@ def replay_speed(cluster, size_mib):
     return {
         "replay, MB/s": size_mib * MIB / seconds / 1e6,
         "downloaded / size (aim: at most 1.2)": (downloaded(cluster) - before) / (size_mib * MIB),
-        "requests for each GiB": (cluster.metric(1, "tier_requests_total") - requests_before) * 1024 / size_mib,
+        "requests for each GiB": (cluster.metrics(1)["tier_requests_total"] - requests_before) * 1024 / size_mib,
     }
 
 
@@ -142,8 +143,7 @@ def producer_p50(cluster, seconds):
 
 def p50_during_replay(cluster, seconds):
     before = downloaded(cluster)
-    load = f"bench consume --topic cold --duration 1h --bootstrap {cluster.bootstrap}"
-    replay = cluster.start("replay", "env", "-i", f"HOME={cluster.home}", cluster.program, *load.split())
+    replay = cluster.start("replay", *cluster.command("bench", "consume", "--topic", "cold", "--duration", "1h"))
     until("the replay downloads", lambda: downloaded(cluster) > before + MIB)
     p50 = producer_p50(cluster, seconds)
     assert replay.poll() is None, "the replay has ended early"
@@ -189,7 +189,7 @@ def main():
         parser.error("--partitions must be from 1 to 200")
     options.mib -= options.mib % even_mib(options.partitions)
     rows: dict[str, dict[str, list[float]]] = {}
-    with TieredBrokers(options.tidelog, 1, install_minio()) as cluster:
+    with TieredCluster(options.tidelog, 1, install_minio()) as cluster:
         objects = fill(cluster, options.partitions, options.mib)
         proxy = DelayingProxy(cluster.store_port)
         ports = {"MinIO": cluster.store_port, f"{DELAY_MS} ms for each request": proxy.server_address[1]}

@@ -8,14 +8,17 @@ Kafka acknowledges a commit before it writes the markers. If the next transactio
 `add.partitions.to.txn.retry.backoff.ms`, 20 by default, so measure with a lower value too.
 """
 
-import os
 import statistics
 import subprocess
 import sys
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/kafka"))
-from cluster import KAFKA, Brokers, compiled, java, run
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+from harness.apache_kafka import KAFKA, compiled, java
+from harness.cluster import Cluster
+from harness.commands import run
+from harness.ports import free_port
+from harness.usage import processor_seconds
 
 ROUNDS = int(sys.argv[2]) if sys.argv[2:] else 5
 SECONDS = int(sys.argv[3]) if sys.argv[3:] else 6
@@ -26,8 +29,9 @@ DURABILITY = ["log.flush.interval.messages=1", "min.insync.replicas=2", "transac
 
 
 def start_kafka(cluster):
-    """Starts three brokers on the ports after Tidelog's. Returns their addresses and processes."""
-    ports, brokers = {node: port + 6 for node, port in cluster.ports.items()}, []
+    """Starts three brokers. Returns their addresses and processes."""
+    ports = {node: free_port() for node in cluster.ports}
+    brokers = []
     voters = ",".join(f"{node}@127.0.0.1:{port + 1}" for node, port in ports.items())
     for node, port in ports.items():
         (file := cluster.home / f"kafka-{node}.properties").write_text(
@@ -43,17 +47,13 @@ def start_kafka(cluster):
     return ",".join(f"127.0.0.1:{port}" for port in ports.values()), brokers
 
 
-def processor_ms(processes):
-    ticks = (Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13] for it in processes)
-    return sum(int(user) + int(system) for user, system in ticks) * 1000 / os.sysconf("SC_CLK_TCK")
-
-
 def turn(client, address, brokers, topic, producers, seconds):
     print(address, topic, producers, seconds, file=client.stdin, flush=True)
     assert client.stdout.readline() == "ready\n"
-    before = processor_ms(brokers)
+    pids = [broker.pid for broker in brokers]
+    before = processor_seconds(*pids)
     commits, elapsed = map(float, client.stdout.readline().split())
-    used = processor_ms(brokers) - before
+    used = 1000 * (processor_seconds(*pids) - before)
     assert client.stdout.readline() == "verified\n"
     return {"commits a second": commits / elapsed, "brokers' processor ms for each commit": used / commits}
 
@@ -63,11 +63,10 @@ def spread(values):
     return f"{statistics.median(values):.{digits}f} ({min(values):.{digits}f} to {max(values):.{digits}f})"
 
 
-with Brokers(sys.argv[1], 3) as cluster, open(cluster.home / "client.log", "w") as log:
+with Cluster(sys.argv[1], 3) as cluster:
     systems, rows = {"Tidelog": (cluster.bootstrap, cluster.brokers.values()), "Kafka": start_kafka(cluster)}, {}
     driver = compiled("Commits", sources=Path(__file__).parent)
-    client = subprocess.Popen(driver, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
-    cluster.started.append(client)
+    client = cluster.start("client", *driver, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     turn(client, *systems["Tidelog"], "warm-up", 16, 2 * SECONDS)
     for number in range(WARM_UP_TURNS):
         print("warm-up:", turn(client, *systems["Kafka"], f"warm-up-{number}", 16, 5 * SECONDS), file=sys.stderr)

@@ -9,8 +9,10 @@ import statistics
 import sys
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/kafka"))
-from cluster import Cluster, java, run, start_kafka
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+from harness.apache_kafka import java, start_kafka
+from harness.cluster import Cluster
+from harness.commands import run
 
 # The configs of a topic with which each system syncs before it acknowledges, and with which it does not.
 DURABILITY = {

@@ -11,14 +11,15 @@ Exits with 1 if a replay needs more than 256 MiB.
 
 import argparse
 import os
-import socket
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from dataclasses import dataclass, replace
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+from harness.cluster import Cluster
 
 MEMORY_MAX_MIB = 256
 
@@ -46,38 +47,18 @@ LOADS = [
 ]
 
 
-class Broker:
-    def __init__(self, program, directory):
-        self.program = program
-        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("TIDELOG_")}
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", 0))
-            self.address = f"127.0.0.1:{probe.getsockname()[1]}"
-        serve = [program, "serve", "--data-dir", directory, "--listen", self.address, "--http", "127.0.0.1:0"]
-        self.process = subprocess.Popen(serve, env=self.environment | {"TIDELOG_LOG": "error"}, stdout=subprocess.PIPE)
-        assert self.process.stdout
-        if not self.process.stdout.readline():
-            sys.exit("the broker did not start")
+def start(cluster, arguments, stdout=subprocess.DEVNULL, **options):
+    return cluster.start("command", *cluster.command(*arguments, "--quiet"), stdout=stdout, **options)
 
-    def __enter__(self):
-        return self
 
-    def __exit__(self, *_):
-        self.process.kill()
-        self.process.wait()
-
-    def start(self, arguments, stdout=subprocess.DEVNULL, **options):
-        command = [self.program, *map(str, arguments), "--bootstrap", self.address, "--quiet"]
-        return subprocess.Popen(command, env=self.environment, stdout=stdout, **options)
-
-    def measure(self, *arguments):
-        """Runs a command, and returns its seconds and its peak resident memory in MiB."""
-        started = time.monotonic()
-        process = self.start(arguments)
-        _, status, usage = os.wait4(process.pid, 0)
-        process.returncode = os.waitstatus_to_exitcode(status)
-        check(process)
-        return time.monotonic() - started, usage.ru_maxrss / (1 << 20 if sys.platform == "darwin" else 1 << 10)
+def measure(cluster, *arguments):
+    """Runs a command, and returns its seconds and its peak resident memory in MiB."""
+    started = time.monotonic()
+    process = start(cluster, arguments)
+    _, status, usage = os.wait4(process.pid, 0)
+    process.returncode = os.waitstatus_to_exitcode(status)
+    check(process)
+    return time.monotonic() - started, usage.ru_maxrss / (1 << 20 if sys.platform == "darwin" else 1 << 10)
 
 
 def check(process):
@@ -85,12 +66,12 @@ def check(process):
         sys.exit(f"failed: {' '.join(process.args)}")
 
 
-def fill(broker, load):
+def fill(cluster, load):
     """Writes the records partition by partition, so that the batches are full. Record N has the timestamp N."""
-    broker.measure("topic", "create", "t", "-p", load.partitions)
-    broker.measure("cluster", "health", "--exit-when-healthy", "--timeout", 600)
+    measure(cluster, "topic", "create", "t", "-p", load.partitions)
+    cluster.wait_until_healthy(600)
     produce = ["produce", "t", "-f", "%p %T %v", "--batch-bytes", load.batch_bytes]
-    producer = broker.start(produce, stdin=subprocess.PIPE, text=True)
+    producer = start(cluster, produce, stdin=subprocess.PIPE)
     value = "x" * load.value_bytes
     producer.stdin.writelines(f"0 {number} {value}\n" for number in range(load.records_behind))
     for partition in range(load.partitions):
@@ -100,8 +81,8 @@ def fill(broker, load):
     check(producer)
 
 
-def verify(broker, load):
-    replay = broker.start(["replay", "t", "-f", r"%T\n"], stdout=subprocess.PIPE)
+def verify(cluster, load):
+    replay = start(cluster, ["replay", "t", "-f", r"%T\n"], stdout=subprocess.PIPE)
     count = 0
     for line in replay.stdout:
         if int(line) != count:
@@ -119,16 +100,16 @@ def cell(values, digits=0):
     return f"{middle} [{low}, {high}]"
 
 
-def row(broker, load, rounds):
+def row(cluster, load, rounds):
     """Prints the figures of a load, and returns the peak memory of its replays."""
     megabytes = load.records() * load.value_bytes / 1e6
     replays = []
     consumes = []
     for _ in range(rounds):
-        replays.append(broker.measure("replay", "t"))
+        replays.append(measure(cluster, "replay", "t"))
         # A consumer opens all partitions at once, and a broker allows 1,000 on a stream.
         if load.partitions <= 1000:
-            consumes.append(broker.measure("consume", "t", "-o", ":end"))
+            consumes.append(measure(cluster, "consume", "t", "-o", ":end"))
     peak_mib = max(mib for _, mib in replays)
     cells = [
         load.name,
@@ -154,11 +135,10 @@ def main():
     for load in LOADS:
         if arguments.quick:
             load = replace(load, partitions=10, records_each=100, records_behind=load.records_behind // 1000)
-        with tempfile.TemporaryDirectory(dir=arguments.dir) as directory:
-            with Broker(str(arguments.program.resolve()), directory) as broker:
-                fill(broker, load)
-                verify(broker, load)
-                peaks_mib.append(row(broker, load, arguments.rounds))
+        with Cluster(arguments.program, 1, parent=arguments.dir, log="error") as cluster:
+            fill(cluster, load)
+            verify(cluster, load)
+            peaks_mib.append(row(cluster, load, arguments.rounds))
     if max(peaks_mib) > MEMORY_MAX_MIB:
         sys.exit(f"a replay needed more than {MEMORY_MAX_MIB} MiB")
 

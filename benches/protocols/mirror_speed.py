@@ -19,9 +19,12 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/kafka"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/kafka/mirrors"))
-from cluster import CONNECT, java, python, start_kafka, until
+from harness.apache_kafka import CONNECT, java, start_kafka
+from harness.commands import until
+from harness.installs import python
+from harness.usage import processor_seconds
 from sites import Site
 
 try:
@@ -99,11 +102,6 @@ def write_hidden(kafka, topic, load, count):
     return gate
 
 
-def processor_seconds(processes):
-    ticks = (Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split()[11:13] for it in processes)
-    return sum(int(user) + int(system) for user, system in ticks) / os.sysconf("SC_CLK_TCK")
-
-
 def turn(kafka, topic, target, processes, load):
     count = ARGUMENTS.megabytes * 10**6 // load.value_bytes // len(PARTITIONS)
     with closing(Consumer({"bootstrap.servers": target.bootstrap, "group.id": "watcher"})) as watcher:
@@ -116,7 +114,8 @@ def turn(kafka, topic, target, processes, load):
         # Kafka's dirty pages would delay the target's syncs.
         os.sync()
         assert [end(it) for it in PARTITIONS] == starts, "the copy has begun before the clock"
-        used_before = processor_seconds(processes)
+        pids = [process.pid for process in processes]
+        used_before = processor_seconds(*pids)
         began = time.monotonic()
         gate.commit_transaction(120)
         for partition in PARTITIONS:
@@ -124,7 +123,7 @@ def turn(kafka, topic, target, processes, load):
                 assert time.monotonic() < began + 600, f"the copy of {topic} does not end"
                 time.sleep(POLL_SECONDS)
         elapsed = time.monotonic() - began
-        used = processor_seconds(processes) - used_before
+        used = processor_seconds(*pids) - used_before
     for partition, start in enumerate(starts):
         found = len(target.tidelog("consume", topic, "-p", partition, "-o", f"{start}:end", "-f", "."))
         assert found == count, f"{topic}/{partition} has {found} new records instead of {count}"

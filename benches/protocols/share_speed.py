@@ -7,15 +7,16 @@ the range of the rounds.
 """
 
 import argparse
-import socket
 import statistics
 import subprocess
 import sys
-from contextlib import ExitStack
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/kafka"))
-from cluster import KAFKA, Cluster, compiled, java, run
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+from harness.apache_kafka import KAFKA, compiled, java
+from harness.cluster import Cluster
+from harness.commands import run
+from harness.ports import free_port
 
 KAFKA_CONFIGS = [
     # This is `flush.messages` for all topics, including the one with the state of share groups.
@@ -33,9 +34,7 @@ KAFKA_CONFIGS = [
 
 def start_kafka(cluster, configs):
     """Starts three brokers, and returns their addresses."""
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(6)]
-        addresses = [f"127.0.0.1:{it.getsockname()[1]}" for it in sockets]
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(6)]
     brokers, controllers = addresses[:3], addresses[3:]
     voters = ",".join(f"{node}@{address}" for node, address in enumerate(controllers))
     for node, address in enumerate(brokers):
@@ -74,10 +73,9 @@ def main():
     parser.add_argument("--kafka-config", action="append", default=[], metavar="KEY=VALUE")
     options = parser.parse_args()
     driver = compiled("ShareSpeed", sources=Path(__file__).parent)
-    with Cluster(options.tidelog) as cluster, open(cluster.home / "client.log", "w") as log:
+    with Cluster(options.tidelog) as cluster:
         kafka = start_kafka(cluster, KAFKA_CONFIGS + options.kafka_config)
-        client = subprocess.Popen(driver, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True)
-        cluster.started.append(client)
+        client = cluster.start("client", *driver, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         rows: dict[int, list[tuple[float, float, float]]] = {consumers: [] for consumers in options.consumers}
         for number in range(options.warm_up + options.rounds):
             for consumers, rounds in rows.items():

@@ -13,8 +13,13 @@ from collections import defaultdict
 from pathlib import Path
 from statistics import median
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/web"))
-from streams_clients import PORT, Cluster, call, installed, run, ticket, until
+from harness.commands import run, until
+from harness.installs import installed
+from harness.ports import free_port
+from harness.usage import processor_seconds
+from streams_clients import PORT, StreamCluster, call, ticket
 
 # `tidelog bench` cannot limit its records in flight, so those rows call ProduceRecords instead.
 REQUESTS = {
@@ -69,7 +74,8 @@ def requests(cluster, rounds, seconds):
 def measure_requests(cluster, topic, way, load, seconds):
     """Returns the figures of one run. The processor time for each record includes the warm-up."""
     is_write = "records" in load
-    server, client, began = cluster.processor_seconds(), sum(os.times()[2:4]), time.monotonic()
+    pid = cluster.brokers[1].pid
+    server, client, began = processor_seconds(pid), sum(os.times()[2:4]), time.monotonic()
     if way.startswith("bench"):
         flags = "--topic", topic, "--warm-up", 1, "--duration", seconds, *(["--size", 100] if is_write else [])
         *progress, report = map(json.loads, cluster.tidelog(*way.split(), *flags, "--output", "json").splitlines())
@@ -80,7 +86,7 @@ def measure_requests(cluster, topic, way, load, seconds):
     else:
         figures = node("speed_requests.mjs", way=way, port=PORT, topic=topic, seconds=seconds, **load)
         records = figures.pop("total")
-    server, client = cluster.processor_seconds() - server, (sum(os.times()[2:4]) - client) / (time.monotonic() - began)
+    server, client = processor_seconds(pid) - server, (sum(os.times()[2:4]) - client) / (time.monotonic() - began)
     if is_write:
         assert (stored := cluster.counter("produce_records", topic)) >= records, f"{way}: {stored} of {records} stored"
         records = stored
@@ -89,12 +95,13 @@ def measure_requests(cluster, topic, way, load, seconds):
 
 def fan_out(cluster, rounds, seconds):
     folder = installed("socket.io", {"package.json": "{}", "server.js": SOCKET_IO}, ["npm", "install", *PACKAGES])
-    peer = cluster.start("socket.io", "env", "NODE_ENV=production", "node", folder / "server.js", PORT + 2)
+    peer_port = free_port()
+    peer = cluster.start("socket.io", "env", "NODE_ENV=production", "node", folder / "server.js", peer_port)
     until("Socket.IO listens", lambda: cluster.lines("socket.io"), 20)
     cluster.tidelog("topic", "create", "chat", "-p", 1)
     tickets = [ticket(f"user-{number}", {"prefix": "room-"}) for number in range(200)]
     broker = {"port": PORT, "pid": cluster.brokers[1].pid, "tickets": tickets}
-    servers = {"Socket.IO": {"port": PORT + 2, "pid": peer.pid}, "SSE": broker, "WebSocket": broker}
+    servers = {"Socket.IO": {"port": peer_port, "pid": peer.pid}, "SSE": broker, "WebSocket": broker}
 
     def measure(way, load):
         return node("speed_fan_out.mjs", way=way, seconds=seconds, **servers[way], **load)
@@ -128,7 +135,7 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=int, default=3, choices=range(1, 21), metavar="1..20", help="of each run")
     options, rows = parser.parse_args(), defaultdict(list)
     round_count = options.rounds or (3 if options.benchmark == "requests" else 5)
-    with Cluster(options.tidelog, 1) as brokers:
+    with StreamCluster(options.tidelog, 1) as brokers:
         for *row, result in benchmarks[options.benchmark](brokers, round_count, options.seconds):
             print(*row, {name: round(value, 2) for name, value in result.items()}, file=sys.stderr)
             rows[" | ".join(row)].append(result)

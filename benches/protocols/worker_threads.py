@@ -4,7 +4,7 @@ Eight `tidelog bench` write single records at a fixed rate, each to a topic of i
 with eight runtimes that share nothing: eight clusters with one worker, each with one of the topics. The cost of a record
 leaves out what the idle brokers use, so that the model does not pay for its further heartbeats.
 
-Cells are the median and the range of the rounds. Uses 48 loopback ports from KAFKA_INTEROP_PORT on.
+Cells are the median and the range of the rounds.
 """
 
 import argparse
@@ -17,13 +17,13 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/interop/kafka"))
-from cluster import Brokers
+sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
+from harness.cluster import Cluster
+from harness.usage import processor_seconds
 
 TOPICS = 8
 WARM_UP_S = 6
 IDLE_S = 4
-FIRST_PORT = int(os.environ.get("KAFKA_INTEROP_PORT", 17420))
 # The workers of a broker, and the number of clusters.
 LAYOUTS = {"1 worker": (1, 1), "8 workers": (8, 1), "16 workers": (16, 1), "8 clusters with 1 worker": (1, TOPICS)}
 
@@ -36,19 +36,14 @@ class Usage:
     threads: dict[str, float]
 
 
-def processor_seconds(task: Path) -> float:
-    ticks = (task / "stat").read_text().rsplit(")", 1)[1].split()[11:13]
-    return sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
-
-
 def usage(pid: int) -> Usage:
     threads = {}
     for thread in Path(f"/proc/{pid}/task").iterdir():
         try:
-            threads[thread.name] = processor_seconds(thread)
+            threads[thread.name] = processor_seconds(f"{pid}/task/{thread.name}")
         except OSError:
             continue
-    return Usage(processor_seconds(Path(f"/proc/{pid}")), threads)
+    return Usage(processor_seconds(pid), threads)
 
 
 def watch(pids: list[int], seconds: int) -> tuple[float, float]:
@@ -64,16 +59,15 @@ def watch(pids: list[int], seconds: int) -> tuple[float, float]:
     return processors, share
 
 
-def start_cluster(program: str, number: int, workers: int) -> Brokers:
-    os.environ["KAFKA_INTEROP_PORT"] = str(FIRST_PORT + 6 * number)
-    cluster = Brokers(program, 3)
-    cluster.configs.append(f"TOKIO_WORKER_THREADS={workers}")
+def new_cluster(program: str, workers: int) -> Cluster:
+    cluster = Cluster(program, 3)
+    cluster.broker_environment["TOKIO_WORKER_THREADS"] = str(workers)
     return cluster
 
 
 def turn(options: argparse.Namespace, workers: int, cluster_count: int) -> dict[str, float]:
     with ExitStack() as stack:
-        clusters = [stack.enter_context(start_cluster(options.tidelog, it, workers)) for it in range(cluster_count)]
+        clusters = [stack.enter_context(new_cluster(options.tidelog, workers)) for _ in range(cluster_count)]
         homes = {f"t{number}": clusters[number % cluster_count] for number in range(TOPICS)}
         for topic, cluster in homes.items():
             cluster.tidelog("topic", "create", topic, "--partitions", options.partitions // TOPICS)
@@ -87,9 +81,9 @@ def turn(options: argparse.Namespace, workers: int, cluster_count: int) -> dict[
         for topic, cluster in homes.items():
             load = (
                 f"bench produce --topic {topic} --rate {options.rate // TOPICS} --warm-up {WARM_UP_S} "
-                f"--duration {options.seconds + 1} --output json --bootstrap {cluster.bootstrap}"
+                f"--duration {options.seconds + 1} --output json"
             )
-            loads.append(cluster.start(topic, "env", "-i", f"HOME={cluster.home}", cluster.program, *load.split()))
+            loads.append(cluster.start(topic, *cluster.command(*load.split())))
         time.sleep(WARM_UP_S + 0.5)
         busy, share = watch(pids, options.seconds)
         assert all(load.wait(120) == 0 for load in loads), "a load has failed"

@@ -24,8 +24,8 @@ OTHER_SCRIPTS = {
     "tests/compat/freeze_*": "record the API of a release",
     "tests/compat/make": "records the data of a release",
     "tests/console/pictures*": "renew the screenshots in the manual",
+    "tests/harness/*": "are modules for the scripts of several folders",
     "tests/interop/s3/install": "installs MinIO for the tests in Rust",
-    "tests/interop/s3/tiered.py": "a module of full_size.py",
 }
 # Scripts that a check starts, by the file that starts them. Imported modules need no entry.
 STARTED_BY = {

@@ -104,7 +104,7 @@ class BuildFailed(Exception):
 def environment() -> dict[str, str]:
     """Returns the variables of every check. None of them names the caller's cluster or changes a test."""
     inherited = {name: value for name, value in os.environ.items() if "TIDELOG" not in name and not name.startswith("XDG_")}
-    clients = {f"{kind.upper()}_INTEROP_CLIENTS": str(TARGET / f"{kind}-clients") for kind in ("amqp", "kafka", "web")}
+    clients = {"INTEROP_CLIENTS": str(TARGET / "interop-clients")}
     return clients | inherited | {
         # Tests then fail if they lack a tool. Otherwise they pass, and Cargo hides their message.
         "CI": "true",

@@ -88,7 +88,7 @@ class Runner(unittest.TestCase):
 class Guard(unittest.TestCase):
     def test_scripts_and_recipes_need_a_row(self) -> None:
         found = "\n".join(complaints([check for check in CHECKS if check.group != "web"]))
-        for expected in ("tests/console/run", "browser_cluster.py", "`just console`"):
+        for expected in ("tests/console/run", "schema_hooks.py", "`just console`"):
             self.assertIn(f"{expected} is in no row", found)
 
 

@@ -11,11 +11,8 @@ Needs grpcio, grpcio-tools, grpcio-reflection, grpcio-health-checking, kafka-pyt
 
 import argparse
 import importlib
-import json
 import pathlib
 import queue
-import signal
-import subprocess
 import sys
 import tempfile
 import uuid
@@ -26,6 +23,9 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 from grpc_tools import protoc
 from kafka.record import MemoryRecords
 from kafka.record.default_records import DefaultRecordBatchBuilder
+
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1]))
+from harness.cluster import Cluster
 
 PROTO = pathlib.Path(__file__).resolve().parents[2] / "proto"
 DEADLINE_S = 30
@@ -170,14 +170,6 @@ def talk(bootstrap, modules, stubs):
         Talk(channel, modules, stubs).run()
 
 
-def start(tidelog, data_dir):
-    """Starts a broker on free ports. Returns its process and its address."""
-    broker = subprocess.Popen([tidelog, "serve", "--data-dir", data_dir, "--listen", "127.0.0.1:0", "--http",
-                               "127.0.0.1:0", "--output", "json"], stdout=subprocess.PIPE, text=True)
-    told = json.loads(broker.stdout.readline())
-    return broker, told["address"]
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     which = parser.add_mutually_exclusive_group(required=True)
@@ -189,13 +181,9 @@ def main():
         if arguments.bootstrap:
             talk(arguments.bootstrap, modules, stubs)
             return
-        broker, address = start(arguments.tidelog, str(pathlib.Path(scratch) / "data"))
-        try:
-            talk(address, modules, stubs)
-        finally:
-            broker.send_signal(signal.SIGTERM)
-            code = broker.wait(timeout=DEADLINE_S)
-        assert code == 0, f"the broker exited with {code}"
+        with Cluster(arguments.tidelog, 1) as cluster:
+            talk(cluster.bootstrap, modules, stubs)
+            cluster.stop(1, DEADLINE_S)
         print("ok  clean shutdown")
 
 

@@ -6,9 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from brokers import HERE, Brokers, each, installed, jars, run
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.cluster import Cluster
+from harness.commands import run
+from harness.installs import installed, jars
+from harness.parts import each
 
-EXAMPLES = HERE / "examples"
+EXAMPLES = Path(__file__).resolve().parent / "examples"
 
 Command = list[str | Path]
 
@@ -36,7 +40,7 @@ def spring() -> Command:
 
 def check(install: Callable[[], Command], greeting: str) -> None:
     command = install()
-    with Brokers(sys.argv[1], 3) as cluster:
+    with Cluster(sys.argv[1], 3) as cluster:
         urls = [f"amqp://{address}" for address in cluster.bootstrap.split(",")]
         for url in urls:
             output = run(*command, env=os.environ | {"AMQP_URL": url}, timeout=60)

@@ -13,20 +13,26 @@ The run fails unless:
 - the memory of broker 1, which has clients and is never hit, stays flat. Runs under 10 minutes only print it.
 
 A cut drops the peer traffic of a broker, but not the calls that its AMQP listener makes as a client. A pause (SIGSTOP)
-silences both. faults_cluster.py names the environment variables.
+silences both.
 """
 
 import argparse
 import random
 import signal
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from statistics import median
 
-from faults_cluster import HERE, Cluster, clients_python, until
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 from faults_history import FLOWS, History, record
+from harness.cluster import Cluster
+from harness.commands import until
+from harness.usage import memory_kib
+from py_amqp import clients_python
 
 FAULTS = ["kill", "restart", "cut", "pause", "transfer", "move"]
 TOPICS = ["steady", "ordered", "shared", "left", "right", "rejected", "rejected.dlq", "dead", "celery"]
@@ -44,7 +50,7 @@ class Run:
         self.history = History(cluster.home / "history")
         self.memory_mib: list[float] = []
         self.say(f"seed {seed}, logs in {cluster.home}")
-        program = clients_python(), "-B", HERE / "faults_clients.py"
+        program = clients_python(), "-B", Path(__file__).with_name("faults_clients.py")
         self.clients = {
             role: cluster.start(role, *program, role, cluster.home, *cluster.ports.values())
             for role in ("load", "worker")
@@ -130,14 +136,14 @@ class Run:
 
     def transfer(self) -> None:
         for topic in self.topics(6):
-            partition = self.cluster.partition(topic)
+            partition = self.cluster.partitions(topic)[0]
             followers = [it for it in partition["replicas"] if it != partition["leader"]]
             self.administer("transfer-leader", f"{topic}/0", str(self.random.choice(followers)))
         self.progress()
 
     def move(self) -> None:
         for topic in self.topics(3):
-            before = self.cluster.partition(topic)["replicas"]
+            before = self.cluster.partitions(topic)[0]["replicas"]
             after = [it for it in self.cluster.ports if it not in before] + self.random.sample(before, 2)
             self.administer("reassign", f"{topic}/0", ",".join(map(str, after)))
         self.cluster.wait_until_healthy()
@@ -153,7 +159,7 @@ class Run:
             done[fault] += 1
             time.sleep(self.random.uniform(2, 5))
             self.check()
-            self.memory_mib.append(self.cluster.memory_mib(STEADY))
+            self.memory_mib.append(memory_kib(self.cluster.brokers[STEADY].pid) / 1024)
         self.say(f"faults: {dict(done)}")
 
     def drain(self) -> None:
@@ -180,7 +186,7 @@ def main() -> None:
     parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS)
     options = parser.parse_args()
     clients_python()
-    with Cluster(options.program, 4, allow_link_cuts="true") as cluster:
+    with Cluster(options.program, 4, keep_after_failure=True, allow_link_cuts="true") as cluster:
         run = Run(cluster, options.seed)
         run.inject(options.faults, options.minutes)
         run.drain()

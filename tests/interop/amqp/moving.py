@@ -7,13 +7,22 @@ then print the same on both, Flower must show the length of a queue, and RabbitM
 import base64
 import json
 import sys
+from pathlib import Path
 from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
-from brokers import HERE, PORT, Brokers, each, python, rabbitmq, run, until
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.cluster import Cluster
+from harness.commands import run, until
+from harness.installs import python
+from harness.parts import each
+from harness.ports import free_port
+from rabbitmq import rabbitmq
 
-MANAGEMENT_PORT = PORT + 3
-FLOWER_PORT = PORT + 6
+HERE = Path(__file__).resolve().parent
+PORT = free_port()
+MANAGEMENT_PORT = free_port()
+FLOWER_PORT = free_port()
 PACKAGES = "flower==2.2.0", "pika==1.5.2"
 TO_DEAD = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead"}
 
@@ -82,8 +91,8 @@ def topology(definitions: dict) -> dict:
     return {name: sorted(json.dumps(it, sort_keys=True) for it in definitions[name]) for name in lists}
 
 
-def check_flower(cluster: Brokers) -> None:
-    celery = python(*PACKAGES), "-m", "celery", "--broker", f"amqp://127.0.0.1:{PORT}//"
+def check_flower(cluster: Cluster) -> None:
+    celery = python(*PACKAGES), "-m", "celery", "--broker", f"amqp://127.0.0.1:{cluster.ports[1]}//"
     for _ in range(2):
         run(*celery, "call", "add")
     flags = "--address=127.0.0.1", f"--port={FLOWER_PORT}", "--basic-auth=guest:guest"
@@ -100,10 +109,10 @@ def check_flower(cluster: Brokers) -> None:
 
 
 def check() -> None:
-    with rabbitmq(MANAGEMENT_PORT):
+    with rabbitmq(PORT, MANAGEMENT_PORT):
         definitions = install()
         expected = application(PORT)
-    with Brokers(sys.argv[1], 3) as cluster:
+    with Cluster(sys.argv[1], 3) as cluster:
         file = cluster.home / "definitions.json"
         file.write_text(json.dumps(definitions))
         cluster.tidelog("amqp", "import", file, "--dry-run")
@@ -112,7 +121,7 @@ def check() -> None:
         found = application(cluster.ports[2])
         assert found == expected, f"RabbitMQ:\n{expected}\nTidelog:\n{found}"
         check_flower(cluster)
-    with rabbitmq(MANAGEMENT_PORT):
+    with rabbitmq(PORT, MANAGEMENT_PORT):
         call("POST", "definitions", exported)
         returned = call("GET", "definitions")
         assert topology(returned) == topology(definitions), f"before:\n{definitions}\nafter:\n{returned}"

@@ -3,17 +3,22 @@
 The connections are spread over three brokers, and are all open at once. Each declares an exclusive queue, sends a
 request to a durable queue, and gets its reply from a responder on broker 1. Then all close. The metadata version must
 be the same as before the first of them. Prints the time of each step, which one thread takes for one connection after
-the other, and the RssAnon of each broker. faults_cluster.py names the environment variables.
+the other, and the RssAnon of each broker.
 """
 
 import argparse
 import resource
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
-from faults_cluster import Cluster, connect
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.cluster import Cluster
+from harness.usage import memory_kib
+from py_amqp import connect
 
 
 def varint(stream: Iterator[int]) -> int:
@@ -64,7 +69,7 @@ class Peer:
 def step(cluster: Cluster, name: str) -> Iterator[None]:
     began = time.monotonic()
     yield
-    memory = ", ".join(f"{cluster.memory_mib(broker):.1f}" for broker in cluster.ports)
+    memory = ", ".join(f"{memory_kib(broker.pid) / 1024:.1f}" for broker in cluster.brokers.values())
     print(f"{name}: {time.monotonic() - began:.2f} s, then {memory} MiB", flush=True)
 
 
@@ -104,7 +109,7 @@ def main() -> None:
     options = parser.parse_args()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    with Cluster(options.program, 3) as cluster:
+    with Cluster(options.program, 3, keep_after_failure=True) as cluster:
         check(cluster, options.connections)
 
 

@@ -12,9 +12,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from xml.etree import ElementTree
 
-from brokers import HERE, PORT, Brokers, Skipped, installed, python, rabbitmq
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.cluster import Cluster
+from harness.installs import installed, python
+from harness.parts import Skipped
+from harness.ports import free_port
+from rabbitmq import rabbitmq
 
+HERE = Path(__file__).resolve().parent
 TEST_SECONDS_MAX = 60
+PORT = free_port()
 URL = f"amqp://guest:guest@127.0.0.1:{PORT}/"
 # Separates a test that Tidelog misses from the reason, in the lists.
 MISSED = "  # missed: "
@@ -132,7 +139,8 @@ def run_suite(suite: str, options: argparse.Namespace) -> dict[str, str]:
     if not source.exists():
         raise Skipped(f"{source} is missing")
     causes: dict[str, str] = {}
-    brokers = rabbitmq() if options.program == "rabbitmq" else Brokers(options.program, options.brokers)
+    is_reference = options.program == "rabbitmq"
+    brokers = rabbitmq(PORT) if is_reference else Cluster(options.program, options.brokers, first_port=PORT)
     with brokers, tempfile.TemporaryDirectory() as folder:
         for name, failure in SUITES[suite](source, Path(folder), options.only):
             # A test is reported twice if its teardown fails too.

@@ -9,9 +9,16 @@ franz-go use the group protocol of KIP-848. DRIVER_RACK is the `client.rack` of 
 
 import sys
 from functools import partial
+from pathlib import Path
 
-from cluster import HERE, Cluster, compiled, each, installed, python, until
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.apache_kafka import compiled
+from harness.cluster import Cluster
+from harness.commands import until
+from harness.installs import installed, python
+from harness.parts import each
 
+HERE = Path(__file__).resolve().parent
 # The number of records between two faults.
 STEP = 300
 
@@ -77,10 +84,10 @@ def check(topic, driver, is_idempotent):
         until("both members read", lambda: numbers("a") and numbers("b"))
         # This kills the leader of each partition, and the group's coordinator.
         for broker in (1, 2, 3):
-            cluster.tidelog("dev", "kill", broker)
+            cluster.kill(broker)
             progress()
-            cluster.tidelog("dev", "restart", broker)
-            cluster.tidelog("cluster", "health", "--exit-when-healthy", "--timeout", 60)
+            cluster.serve(broker)
+            cluster.wait_until_healthy(60)
         members[0].kill()
         progress()
         producer.kill()

@@ -7,13 +7,17 @@ members.
 
 import sys
 from collections import Counter
+from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 from clients import CLIENTS
-from cluster import Brokers, java, run, until
+from harness.apache_kafka import java
+from harness.cluster import Cluster
+from harness.commands import run, until
 
 PARTITIONS = 12
 
-with Brokers(sys.argv[1], 3) as cluster:
+with Cluster(sys.argv[1], 3) as cluster:
     members, sent = {}, []
 
     def described(field):
@@ -44,8 +48,7 @@ with Brokers(sys.argv[1], 3) as cluster:
         driver = "env", "DRIVER_PROTOCOL=consumer", *CLIENTS[name][0]()
         members[name] = cluster.start(name, *driver, "consume", cluster.bootstrap, "t")
         check_balanced()
-    program = "env", *(f"{key}={value}" for key, value in cluster.environment.items()), cluster.program
-    members["grpc"] = cluster.start("grpc", *program, "consume", "t", "--group", "t")
+    members["grpc"] = cluster.start("grpc", *cluster.command("consume", "t", "--group", "t"))
     check_balanced()
 
     tool = *java("tools.consumer.group.ConsumerGroupCommand"), "--bootstrap-server", cluster.bootstrap

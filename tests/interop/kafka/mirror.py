@@ -8,8 +8,13 @@ import subprocess
 import sys
 import time
 from contextlib import closing, suppress
+from pathlib import Path
 
-from cluster import Brokers, java, python, start_kafka, until
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.apache_kafka import java, start_kafka
+from harness.cluster import Cluster
+from harness.commands import until
+from harness.installs import python
 
 try:
     from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
@@ -121,7 +126,7 @@ def wait(what, holds):
 count = int(sys.argv[2]) if sys.argv[2:] else 1200
 topics = {f"t-{number}": CONFIGS[number % len(CONFIGS)] for number in range(count)}
 groups = list(topics)[::10]
-with Brokers(sys.argv[1], 1) as cluster:
+with Cluster(sys.argv[1], 1) as cluster:
     addresses = {"kafka": start_kafka(cluster), "tidelog": cluster.bootstrap}
     source, target = (AdminClient({"bootstrap.servers": address}) for address in addresses.values())
     fill(addresses["kafka"], source)

@@ -6,33 +6,31 @@ It must also carry on when the replicas leave its rack.
 
 import sys
 from functools import partial
-from urllib.request import ProxyHandler, build_opener
+from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 from clients import CLIENTS, STEP
-from cluster import Brokers, each, until
+from harness.cluster import Cluster
+from harness.commands import until
+from harness.parts import each
 
 NEAR = 3
 
 
-class BrokersInRacks(Brokers):
+class ClusterInRacks(Cluster):
     def serve(self, broker):
-        self.configs = [it for it in self.configs if not it.startswith("TIDELOG_RACK=")]
-        self.configs.append(f"TIDELOG_RACK=rack-{broker}")
+        self.configure(rack=f"rack-{broker}")
         super().serve(broker)
 
     def fetched_elsewhere(self):
         """Counts the records that consumers have got from the other racks."""
-        count = 0
-        for broker in self.ports.keys() - {NEAR}:
-            with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{self.ports[broker] + 1}/metrics") as response:
-                lines = response.read().decode().splitlines()
-            count += sum(int(it.split()[1]) for it in lines if it.startswith('tidelog_fetch_records_total{topic="t"}'))
-        return count
+        others = self.ports.keys() - {NEAR}
+        return sum(int(self.metrics(broker).get('fetch_records_total{topic="t"}', 0)) for broker in others)
 
 
 def check(client):
     driver = CLIENTS[client][0]()
-    with BrokersInRacks(sys.argv[1], 3, kafka_follower_reads="true") as cluster:
+    with ClusterInRacks(sys.argv[1], 3, kafka_follower_reads="true") as cluster:
 
         def numbers(file):
             return set(map(int, cluster.lines(file)))

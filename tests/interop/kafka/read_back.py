@@ -4,8 +4,13 @@
 """
 
 import sys
+from pathlib import Path
 
-from cluster import Brokers, compiled, each, run, start_kafka
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.apache_kafka import compiled, start_kafka
+from harness.cluster import Cluster
+from harness.commands import run
+from harness.parts import each
 
 UNENFORCED = "refused, because a limit that is stored but not enforced would protect nothing"
 NO_LOGIN = "refused, because no caller can have this principal, so a rule that denies would not apply"
@@ -37,7 +42,7 @@ def read_back(address):
 
 
 def compare():
-    with Brokers(sys.argv[1], 1) as cluster:
+    with Cluster(sys.argv[1], 1) as cluster:
         authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
         address = start_kafka(cluster, authorizer, "super.users=User:ANONYMOUS", "offsets.topic.num.partitions=1")
         own, kafka = read_back(cluster.bootstrap), read_back(address)

@@ -9,9 +9,13 @@ import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 from clients import CLIENTS, check_stored
-from cluster import Brokers, Skipped, skip, until
+from harness.cluster import Cluster
+from harness.commands import until
+from harness.parts import Skipped, skip
 
 BROKERS = [1, 2, 3, 4]
 # A driver begins a line of its log with this if a call or a callback of its client reports an error.
@@ -54,19 +58,15 @@ class Client:
         return check_stored(self.cluster, self.name, self.numbers("acknowledged"), CLIENTS[self.name][1])
 
 
-def partitions(cluster, topic):
-    return cluster.objects("partition", "topic", "describe", topic)
-
-
 def one_round(cluster, clients, number):
     def transfer(topic):
-        for partition in partitions(cluster, topic):
+        for partition in cluster.partitions(topic):
             name = f"{topic}/{partition['partition']}"
             # The command fails if the leadership changes at the same time.
             until(f"{name} is transferred", lambda: cluster.succeeds("cluster", "transfer-leader", name))
 
     def move(topic):
-        partition = partitions(cluster, topic)[number % 3]
+        partition = cluster.partitions(topic)[number % 3]
         leaving = partition["leader"] or partition["replicas"][0]
         others = ",".join(str(broker) for broker in BROKERS if broker != leaving)
         cluster.tidelog("cluster", "reassign", f"{topic}/{number % 3}", others)
@@ -91,7 +91,7 @@ def main(program, rounds="20", *names):
             drivers[name] = CLIENTS[name][0]()
         except Skipped as reason:
             skip(name, reason, names)
-    with Brokers(program, len(BROKERS)) as cluster:
+    with Cluster(program, len(BROKERS)) as cluster:
         for name in drivers:
             cluster.tidelog("topic", "create", name, "-p", 3, "-r", 3)
         # The first group creates `__coordinator`. Some clients report that it is missing until then, as in Kafka.

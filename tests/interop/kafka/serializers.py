@@ -5,10 +5,13 @@ The registry is the small one of serializers_registry.py, with TLS, a client cer
 
 import subprocess
 import sys
+from pathlib import Path
 
-from cluster import HERE, python
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.installs import python
 
 if len(sys.argv) != 2:
     sys.exit(__doc__)
 program = python("grpcio-tools==1.86.1", "confluent-kafka[avro,protobuf]==2.16.2")
-sys.exit(subprocess.run([program, "-B", HERE / "serializers_checks.py", sys.argv[1]], check=False).returncode)
+checks = Path(__file__).with_name("serializers_checks.py")
+sys.exit(subprocess.run([program, "-B", checks, sys.argv[1]], check=False).returncode)

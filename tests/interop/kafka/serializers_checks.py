@@ -7,13 +7,16 @@ import sys
 import sysconfig
 from datetime import UTC, datetime
 from decimal import Decimal
+from pathlib import Path
 
-from cluster import Brokers, run
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
+from harness.cluster import Cluster
+from harness.commands import run
 from serializers_registry import LOGIN, TOKEN, serve
 
 AMOUNTS = [0, 1500, -7, 2**53 + 1, 1000]
@@ -138,7 +141,7 @@ def check_logins(cluster, _):
 
 
 def main():
-    with Brokers(sys.argv[1], 1) as cluster:
+    with Cluster(sys.argv[1], 1) as cluster:
         url = serve(cluster.home)
         (cluster.home / "login").touch(0o600)
         (cluster.home / "login").write_text(LOGIN)

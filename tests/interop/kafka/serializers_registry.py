@@ -7,7 +7,7 @@ from base64 import b64encode
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import unquote, urlsplit
 
-from cluster import run
+from harness.commands import run
 
 LOGIN = "ann:s/cret"
 TOKEN = "a-bearer-token"

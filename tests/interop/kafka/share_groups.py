@@ -8,9 +8,16 @@ the outcome. Times are in milliseconds.
 import sys
 import time
 from collections import defaultdict
+from pathlib import Path
 
-from cluster import HERE, Cluster, compiled, each, installed, java, python, run, until
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.apache_kafka import compiled, java
+from harness.cluster import Cluster
+from harness.commands import run, until
+from harness.installs import installed, python
+from harness.parts import each
 
+HERE = Path(__file__).resolve().parent
 ATTEMPTS = 3
 BACKOFF_MS = 600
 DELAY_MS = 2000
@@ -25,12 +32,11 @@ class Workers:
         self.submitted = []
         files = {"main.go": (HERE / "share_worker.go").read_text(), "go.mod": "module worker\n"}
         build = ["go", "get", "github.com/twmb/franz-go@v1.22.6"], ["go", "mod", "tidy"], ["go", "build"]
-        native = ["env", f"HOME={cluster.home}", cluster.program, "queue", "consume", "workers"]
         commands = {
             "java": [*compiled("ShareWorker"), cluster.bootstrap],
             "confluent-kafka": [python("confluent-kafka==2.16.2"), HERE / "share_worker.py", cluster.bootstrap],
             "franz-go": [installed("share-go", files, *build) / "worker", cluster.bootstrap],
-            "native": [*native, "--exec", NATIVE_WORKER],
+            "native": cluster.command("queue", "consume", "workers", "--exec", NATIVE_WORKER),
         }
         self.programs = {name: cluster.start(name, *command) for name, command in commands.items()}
 
@@ -98,10 +104,10 @@ def check_kills(workers):
     dead_letters = workers.dead_letters()
     for broker in 1, 2, 3:
         workers.submit("accept", 300)
-        workers.cluster.tidelog("dev", "kill", broker)
+        workers.cluster.kill(broker)
         workers.reach_all("accept")
-        workers.cluster.tidelog("dev", "restart", broker)
-        workers.cluster.tidelog("cluster", "health", "--exit-when-healthy", "--timeout", 120)
+        workers.cluster.serve(broker)
+        workers.cluster.wait_until_healthy()
     workers.wait_until_settled()
     got = workers.times("got")
     assert got.keys() == set(workers.submitted), "a job was accepted without a delivery"

@@ -19,8 +19,14 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from cluster import HERE, Cluster, Skipped, each, installed, java, python, start_kafka, until
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.apache_kafka import java, start_kafka
+from harness.cluster import Cluster
+from harness.commands import until
+from harness.installs import installed, python
+from harness.parts import Skipped, each
 
+HERE = Path(__file__).resolve().parent
 # The tests of share consumers expect locks of a second. The rest lets Kafka run them on one broker.
 KAFKA_CONFIGS = [
     "group.share.record.lock.duration.ms=1000",
@@ -107,7 +113,7 @@ def verifiable(cluster):
     load = ["--max-messages", 10000, "--throughput", 500, "--acks", -1]
     producer = cluster.start("p", *java("tools.VerifiableProducer"), *where, *load)
     until("records are consumed", lambda: len(events("ab", "record_data")) > 1000)
-    cluster.tidelog("dev", "kill", 1)
+    cluster.kill(1)
     producer.wait(120)
     lines = cluster.tidelog("consume", "t", "-o", ":end", "-f", "%p %o %v\n").splitlines()
     stored = {(int(partition), int(offset), value) for partition, offset, value in map(str.split, lines)}

@@ -4,17 +4,21 @@ import glob
 import json
 import os
 import shutil
-import socket
 import sys
 import tempfile
 import urllib.request
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 from clients import CLIENTS
-from cluster import HERE, Cluster, Skipped, each, java, run, until
+from harness.apache_kafka import java
+from harness.cluster import Cluster, ClusterWithLogins
+from harness.commands import run, until
+from harness.parts import Skipped, each
+from harness.ports import free_port
 
+HERE = Path(__file__).resolve().parent
 LINES = "".join(f"line {number} {'text ' * (number % 50)}\n" for number in range(2000))
-PASSWORD = "a password for this test"
 
 
 def kcat(*arguments, **options):
@@ -122,11 +126,6 @@ def users_and_leaders():
         assert "Leader: 2" in tool("tools.TopicCommand", "--describe --topic t")
 
 
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
-
-
 def properties(path, settings):
     path.write_text("".join(f"{key}={value}\n" for key, value in settings.items()))
     return path
@@ -222,9 +221,10 @@ def debezium():
                 until("the connector exists", lambda: put("db", connector))
                 until("it streams", lambda: sql("select active from pg_replication_slots") == "t" and changes())
                 sql(f"insert into t select generate_series((select max(id) + 1 from t), {last})")
-                cluster.tidelog("dev", "kill", last // 5000)
+                cluster.kill(last // 5000)
                 until("all changes arrive", lambda: changes() == list(range(1, last + 1)))
-                cluster.tidelog("dev", "restart", last // 5000)
+                cluster.serve(last // 5000)
+                cluster.wait_until_healthy()
                 started.terminate()
                 started.wait(90)
         finally:
@@ -278,22 +278,15 @@ def transactions():
 
 def logins():
     """Every mechanism of SASL, over TLS."""
-    with Cluster(sys.argv[1], brokers=1) as cluster:
-        home, address = cluster.home, f"127.0.0.1:{free_port()}"
-        (home / "password").write_text(PASSWORD)
-        os.chmod(home / "password", 0o600)
-        serve = f"serve --data-dir {home}/data --listen {address} --http 127.0.0.1:0 --tls required"
-        cluster.start("broker", cluster.program, *serve.split(), "--admin-password-file", home / "password")
-        until("the broker serves", lambda: cluster.lines("broker"))
-        (home / "ca.pem").write_text(cluster.tidelog("cluster", "ca", "--data-dir", home / "data"))
-        cluster.environment |= {"TIDELOG_BOOTSTRAP": address, "TIDELOG_CA_FILE": str(home / "ca.pem")}
-        cluster.tidelog("login", "--user", "admin", "--password-stdin", input=PASSWORD)
+    with ClusterWithLogins(sys.argv[1], tls="required") as cluster:
+        home = cluster.home
+        address = cluster.bootstrap
         cluster.tidelog("topic", "create", "t")
         token = cluster.tidelog("token", "create").strip()
         for mechanism, password in [
-            ("SCRAM-SHA-256", PASSWORD),
-            ("SCRAM-SHA-512", PASSWORD),
-            ("PLAIN", PASSWORD),
+            ("SCRAM-SHA-256", cluster.PASSWORD),
+            ("SCRAM-SHA-512", cluster.PASSWORD),
+            ("PLAIN", cluster.PASSWORD),
             ("PLAIN", token),
         ]:
             module = "plain.Plain" if mechanism == "PLAIN" else "scram.Scram"
@@ -315,7 +308,6 @@ def logins():
             own = {"sasl.username": "admin", "sasl.password": password, "ssl.ca.location": home / "ca.pem"}
             kcat("-b", address, "-F", properties(home / "kcat", settings | own), "-P", "-t", "t", input="kcat\n")
         assert cluster.tidelog("consume", "t", "-o", ":end") == "java\nkcat\n" * 4
-        cluster.environment.pop("TIDELOG_BOOTSTRAP")
 
 
 CHECKS = {"kcat": with_kcat} | {

@@ -13,9 +13,15 @@ import sys
 import tempfile
 from collections import Counter
 from functools import partial
+from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 from clients import CLIENTS
-from cluster import LOGGER, Brokers, compiled, each, jars, java, run, until
+from harness.apache_kafka import LOGGER, compiled, java
+from harness.cluster import Cluster
+from harness.commands import run, until
+from harness.installs import jars
+from harness.parts import each
 from tools import connect_worker
 
 
@@ -230,7 +236,7 @@ def inject_faults(cluster, pipeline):
 
 
 def check(kind, variant=None):
-    with Brokers(sys.argv[1], 3, cleanup_interval_ms=1000) as cluster:
+    with Cluster(sys.argv[1], 3, cleanup_interval_ms=1000) as cluster:
         # Killed programs leave their temporary files behind.
         os.environ["JDK_JAVA_OPTIONS"] = f"-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -Djava.io.tmpdir={cluster.home}"
         for topic in ("in", "out"):

@@ -25,9 +25,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "kafka"))
-from cluster import java, python, run, until
-from tiered import GIB, MIB, TieredBrokers, answers, install_minio, request
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.apache_kafka import java
+from harness.commands import run, until
+from harness.installs import python
+from harness.usage import memory_kib
+from tiered import GIB, MIB, TieredCluster, answers, install_minio, request
 
 TOPIC = "history"
 PARTITIONS = 3
@@ -138,22 +141,18 @@ def by_amqp(cluster, count):
             yield message.body
 
 
-def anonymous_bytes(process):
-    return 1024 * int(Path(f"/proc/{process.pid}/status").read_text().split("RssAnon:")[1].split()[0])
-
-
 @contextmanager
 def measured(cluster, name, count):
     """Prints the speed of a step and the brokers' memory. Yields the peak of each broker, which it keeps updating."""
-    peaks = {broker: anonymous_bytes(process) for broker, process in cluster.brokers.items()}
+    peaks = {broker: 1024 * memory_kib(process.pid) for broker, process in cluster.brokers.items()}
     ended = threading.Event()
 
     def watch():
-        cached = 0
+        cached = 0.0
         while not ended.wait(0.25):
             for broker, process in cluster.brokers.items():
-                peaks[broker] = max(peaks[broker], anonymous_bytes(process))
-                cached = max(cached, cluster.metric(broker, "tier_cache_bytes"))
+                peaks[broker] = max(peaks[broker], 1024 * memory_kib(process.pid))
+                cached = max(cached, cluster.metrics(broker)["tier_cache_bytes"])
         return cached
 
     start = time.monotonic()
@@ -192,7 +191,7 @@ def serve_all(cluster):
 def small_disks(options):
     disk_bytes = max(int(GIB * options.scale), DISK_BYTES_MIN)
     configs = {"disk_reserve_bytes": disk_bytes // 8, "tier_cache_bytes": CACHE_BYTES}
-    return TieredBrokers(options.tidelog, 3, options.minio, disk_bytes, **configs)
+    return TieredCluster(options.tidelog, 3, options.minio, disk_bytes, **configs)
 
 
 def outgrow_disks(cluster, numbers):
@@ -250,7 +249,7 @@ def check_replace(options):
     count = record_count(GIB * options.scale * 0.75)
     tail_bytes = count * RECORD_BYTES // 4
     copied = []
-    with TieredBrokers(options.tidelog, 3, options.minio, reassignment_rate_bytes=GIB) as cluster:
+    with TieredCluster(options.tidelog, 3, options.minio, reassignment_rate_bytes=GIB) as cluster:
         share = tail_bytes // PARTITIONS
         cluster.create(TOPIC, PARTITIONS, segment_bytes=share // 8, local_retention_bytes=share)
         for numbers in range(count), range(count, 10 * count):
@@ -277,7 +276,7 @@ def wait_for_tail(cluster, tail_bytes):
     """Only whole segments are deleted, and a segment has at least one batch of up to 1 MiB."""
 
     def local_bytes():
-        return sum(it["log_bytes"] for it in cluster.objects("partition", "topic", "describe", TOPIC))
+        return sum(it["log_bytes"] for it in cluster.partitions(TOPIC))
 
     until("the brokers keep only the tail", lambda: local_bytes() <= tail_bytes * 9 // 8 + PARTITIONS * MIB)
 
@@ -317,7 +316,7 @@ def wait_until_saved(cluster, count):
 
 def check_restore(options):
     count = record_count(GIB * options.scale)
-    with TieredBrokers(options.tidelog, 3, options.minio) as cluster:
+    with TieredCluster(options.tidelog, 3, options.minio) as cluster:
         cluster.create(TOPIC, PARTITIONS, segment_bytes=16 * MIB, local_retention_bytes=0)
         write(cluster, range(count))
         cluster.upload_all(TOPIC, count)

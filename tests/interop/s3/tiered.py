@@ -1,12 +1,11 @@
 """Brokers with an object store: MinIO on loopback, or a directory."""
 
-import socket
-import sys
 from http.client import HTTPConnection
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "kafka"))
-from cluster import Brokers, run, until
+from harness.cluster import Cluster
+from harness.commands import run, until
+from harness.ports import free_port
 
 MIB = 1024 * 1024
 GIB = 1024 * MIB
@@ -41,7 +40,7 @@ def answers(port, path):
     return True
 
 
-class TieredBrokers(Brokers):
+class TieredCluster(Cluster):
     """`minio` is the program, or None for a directory. With `disk_bytes`, each broker gets a tmpfs of that size."""
 
     def __init__(self, program, brokers, minio, disk_bytes=None, **configs):
@@ -49,25 +48,20 @@ class TieredBrokers(Brokers):
         self.minio = minio
         self.disk_bytes = disk_bytes
         self.mounts = []
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.store_port = free.getsockname()[1]
+        self.store_port = free_port()
 
-    def __enter__(self):
-        try:
-            self.start_store()
-            if self.disk_bytes:
-                for broker in self.ports:
-                    self.mount(self.home / str(broker))
-        except BaseException as failure:
-            self.__exit__(failure)
-            raise
-        return super().__enter__()
+    def set_up(self):
+        self.start_store()
+        if self.disk_bytes:
+            for broker in self.ports:
+                self.mount(self.home / str(broker))
+        super().set_up()
 
     def start_store(self):
         folder = self.home / "store"
         (folder / BUCKET).mkdir(parents=True)
         if not self.minio:
-            self.configs.append(f"TIDELOG_TIER_URL={folder / BUCKET}")
+            self.configure(tier_url=folder / BUCKET)
             return
         login = [f"MINIO_ROOT_USER={USER}", f"MINIO_ROOT_PASSWORD={PASSWORD}"]
         offline = ["MINIO_UPDATE=off", "MINIO_BROWSER=off", "MINIO_CALLHOME_ENABLE=off"]
@@ -76,21 +70,22 @@ class TieredBrokers(Brokers):
         until("MinIO serves", lambda: answers(self.store_port, "/minio/health/cluster"))
         credentials = self.home / "credentials"
         credentials.write_text(f"AWS_ACCESS_KEY_ID={USER}\nAWS_SECRET_ACCESS_KEY={PASSWORD}\n")
-        self.configs += [f"TIDELOG_TIER_URL=s3://{BUCKET}/logs", f"TIDELOG_TIER_CREDENTIALS=file:{credentials}"]
+        self.configure(tier_url=f"s3://{BUCKET}/logs", tier_credentials=f"file:{credentials}")
         self.use_endpoint(self.store_port)
 
     def use_endpoint(self, port):
         """Sets where brokers find the store from their next start on."""
-        self.configs.append(f"TIDELOG_TIER_ENDPOINT=http://127.0.0.1:{port}")
+        self.configure(tier_endpoint=f"http://127.0.0.1:{port}")
 
     def mount(self, folder):
         folder.mkdir()
         run("mount", "-t", "tmpfs", "-o", f"size={self.disk_bytes},mode=700", "tmpfs", folder)
         self.mounts.append(folder)
 
-    def stop(self):
+    def tear_down(self):
         while self.mounts:
             run("umount", self.mounts.pop())
+        super().tear_down()
 
     def create(self, topic, partitions, **configs):
         """Creates a tiered topic."""
@@ -106,8 +101,3 @@ class TieredBrokers(Brokers):
         self.tidelog("topic", "alter", topic, "--config", "segment_ms=1000")
         until("all records are uploaded", lambda: self.total(topic, "uploaded_end_offset") == count, 600)
         self.tidelog("topic", "alter", topic, "--config", "segment_ms=3600000")
-
-    def metric(self, broker, name):
-        _, text = request(self.ports[broker] + 1, "GET", "/metrics")
-        [line] = [line for line in text.decode().splitlines() if line.startswith(f"tidelog_{name} ")]
-        return float(line.split()[1])

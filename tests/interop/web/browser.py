@@ -1,6 +1,6 @@
 """Tests the HTTP API and the chat in Chromium: browser.py TIDELOG [chat|silence|sleep|tickets|http1|http2|origins]...
 
-CHROMIUM names the browser, and SCREENSHOT a file for a picture of the chat. The ports start at WEB_INTEROP_PORT.
+CHROMIUM names the browser, and SCREENSHOT a file for a picture of the chat.
 WEB_INTEROP_MEGABYTES is how much other rooms write while the page of `sleep` sleeps (default: 1000).
 """
 
@@ -18,9 +18,17 @@ from statistics import median
 from subprocess import PIPE, Popen
 from urllib.request import urlopen
 
-from browser_cluster import PORT, ROOT, Brokers, BrokerWithLogins, each, python, run
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.cluster import Cluster, ClusterWithLogins
+from harness.commands import run
+from harness.installs import ROOT, python
+from harness.parts import each
+from harness.ports import free_port
 
-PAGE, BROKER = f"http://localhost:{PORT}", f"http://127.0.0.1:{PORT + 1}"
+PORT = free_port()
+BROKER_PORT = free_port()
+PAGE = f"http://localhost:{PORT}"
+BROKER = f"http://127.0.0.1:{BROKER_PORT}"
 MARKUP = "</script><img src=x onerror=fail()>\n\nevent: closed\ndata: é\u2028🌊"
 
 # Runs before the scripts of a page, and records the events of its sockets as the broker has sent them.
@@ -213,7 +221,7 @@ def silence():
 
 def sleep():
     megabytes = int(os.environ.get("WEB_INTEROP_MEGABYTES", 1000))
-    with Brokers(sys.argv[1], 1, web_origins=PAGE) as cluster, site(BROKER) as (visit, _):
+    with Cluster(sys.argv[1], 1, first_port=BROKER_PORT, web_origins=PAGE) as cluster, site(BROKER) as (visit, _):
         for topic in "chat", "chat-typing":
             cluster.tidelog("topic", "create", topic, "-p", 12)
         values = [str(number) for number in range(100)]
@@ -254,7 +262,7 @@ def sleep():
 
 
 def tickets():
-    with BrokerWithLogins(sys.argv[1], web_origins=PAGE) as cluster:
+    with ClusterWithLogins(sys.argv[1], first_port=BROKER_PORT, web_origins=PAGE) as cluster:
         cluster.tidelog("user", "create", "chat", "--no-password")
         for topic in "chat", "chat-typing":
             cluster.tidelog("topic", "create", topic)
@@ -284,7 +292,7 @@ def tickets():
 
 
 def resumes(scheme, protocol, **configs):
-    with Brokers(sys.argv[1], 1, web_origins=PAGE, **configs) as cluster, site(BROKER) as (visit, _):
+    with Cluster(sys.argv[1], 1, first_port=BROKER_PORT, web_origins=PAGE, **configs) as cluster, site(BROKER) as (visit, _):
         cluster.tidelog("topic", "create", "t", "-p", 3)
         page, protocols, values, url = visit(), set(), [], BROKER.replace("http", scheme)
         network = page.context.new_cdp_session(page)
@@ -294,7 +302,7 @@ def resumes(scheme, protocol, **configs):
         wait_for(page, "live")
         for stop in signal.SIGKILL, signal.SIGTERM:
             # The records are written at another port, so that the browser cannot reconnect before them.
-            for port in PORT + 3, PORT + 1:
+            for port in BROKER_PORT + 2, BROKER_PORT:
                 cluster.brokers[1].send_signal(stop)
                 cluster.brokers[1].wait(30)
                 cluster.ports[1], cluster.environment["TIDELOG_BOOTSTRAP"] = port, f"127.0.0.1:{port}"
@@ -317,7 +325,7 @@ def resumes(scheme, protocol, **configs):
 
 
 def origins():
-    with Brokers(sys.argv[1], 1, web_origins=PAGE) as cluster, site(BROKER) as (visit, _):
+    with Cluster(sys.argv[1], 1, first_port=BROKER_PORT, web_origins=PAGE) as cluster, site(BROKER) as (visit, _):
         cluster.tidelog("topic", "create", "t")
         # The allowed origin shows that each way can write. A sandbox has no origin, and is refused there too.
         allowed = ["beacon", "fetch", "form", "no-cors", "preflight", "socket"]

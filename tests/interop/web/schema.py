@@ -14,14 +14,17 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from pathlib import Path
 from urllib.request import urlopen
 
-from browser_cluster import ROOT, BrokerWithLogins, python
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.cluster import ClusterWithLogins
+from harness.installs import ROOT, python
 
 if len(sys.argv) < 2:
     sys.exit(__doc__)
 program = python("schemathesis==4.32.5").with_name("st")
-with BrokerWithLogins(sys.argv[1]) as cluster:
+with ClusterWithLogins(sys.argv[1]) as cluster:
     for name in "orders", "emails", "receipts":
         cluster.tidelog("topic", "create", name)
         cluster.tidelog("queue", "create", name, "--topic", name, "--priority")

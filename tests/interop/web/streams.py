@@ -2,9 +2,13 @@
 
 import argparse
 import random
+import sys
 import time
+from pathlib import Path
 
-from streams_clients import PORT, Cluster, Stream, call, wait
+sys.path.append(str(Path(__file__).resolve().parents[2]))
+from harness.usage import memory_kib, processor_seconds
+from streams_clients import PORT, Stream, StreamCluster, call, wait
 from streams_faults import faults
 
 IDLE_KIB_MAX = 18
@@ -25,15 +29,16 @@ def idle(options):
     """Measures idle streams on one broker. Each has its own connection, ticket and room, and one common room."""
     exceeded = []
     for name, is_socket in ("SSE", False), ("WebSocket", True):
-        with Cluster(options.tidelog, 1) as cluster:
+        with StreamCluster(options.tidelog, 1) as cluster:
             cluster.tidelog("topic", "create", "chat", "-p", 6)
-            kib = cluster.resident_kib()
+            pid = cluster.brokers[1].pid
+            kib = memory_kib(pid, "VmRSS")
             users = [f"user-{number}" for number in range(options.streams)]
             cluster.follow(streams := [Stream(user, is_socket, [PORT], {"keys": [user, "all"]}) for user in users])
-            seconds = cluster.processor_seconds()
+            seconds = processor_seconds(pid)
             time.sleep(options.seconds)
-            percent = 100 * (cluster.processor_seconds() - seconds) / options.seconds
-            kib = (cluster.resident_kib() - kib) / len(streams)
+            percent = 100 * (processor_seconds(pid) - seconds) / options.seconds
+            kib = (memory_kib(pid, "VmRSS") - kib) / len(streams)
             print(f"{name}: {len(streams)} idle streams take {kib:.1f} KiB each and {percent:.2f} % of a core")
             broadcast(streams)
             for stream in streams:
@@ -45,7 +50,7 @@ def idle(options):
 
 def once(options):
     """Checks that each of three brokers reads a record once for all its subscribers."""
-    with Cluster(options.tidelog, 3) as cluster:
+    with StreamCluster(options.tidelog, 3) as cluster:
         cluster.tidelog("topic", "create", "chat", "-p", 6)
         ports, streams = list(cluster.ports.values()), []
         for number in range(options.streams):

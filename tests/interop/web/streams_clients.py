@@ -1,42 +1,33 @@
-"""The brokers and clients of streams.py and web_speed.py. Servers listen on six ports from WEB_INTEROP_PORT on."""
+"""The brokers and clients of streams.py and web_speed.py."""
 
 import asyncio
 import json
-import os
 import random
 import re
 import resource
-import signal
-import sys
 import threading
 import time
 from collections import Counter
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
-from pathlib import Path
 from urllib.parse import urlencode
 
-HERE = Path(__file__).resolve().parent
-PORT = int(os.environ.get("WEB_INTEROP_PORT", 23000))
-os.environ["KAFKA_INTEROP_PORT"] = str(PORT)
-os.environ["KAFKA_INTEROP_CLIENTS"] = os.environ.get("WEB_INTEROP_CLIENTS", f"{HERE}/../../../target/web-clients")
-sys.path.insert(0, str(HERE.parent / "kafka"))
+from harness.cluster import Cluster
+from harness.ports import free_port
 
-from cluster import Brokers, installed, run, until  # noqa: E402 (reads the variables above)
-
-__all__ = ["HERE", "PORT", "Cluster", "Stream", "call", "installed", "run", "ticket", "until", "wait"]
-
+# The port of broker 1.
+PORT = free_port()
 TEXT, CLOSE, PING, PONG = 0x81, 0x88, 0x89, 0x8A
 UPGRADE = f"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {'A' * 22}=="
 
 
-class Cluster(Brokers):
-    """Brokers whose folder, with all logs, is kept after a failure."""
+class StreamCluster(Cluster):
+    """Brokers that accept many connections, and a thread for their streams."""
 
     def __init__(self, program, brokers):
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
         resource.setrlimit(resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE)[1:] * 2)
-        super().__init__(program, brokers, connections_max=15000, connections_per_ip_max=15000)
+        limits = {"connections_max": 15000, "connections_per_ip_max": 15000}
+        super().__init__(program, brokers, first_port=PORT, keep_after_failure=True, **limits)
         self.loop = asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
 
@@ -47,10 +38,7 @@ class Cluster(Brokers):
             await asyncio.gather(*tasks, return_exceptions=True)
 
         asyncio.run_coroutine_threadsafe(end_streams(), self.loop).result()
-        if not failure:
-            return super().__exit__(None)
-        self.end_programs()
-        print(f"logs and data are in {self.home}", file=sys.stderr)
+        super().__exit__(failure)
 
     def follow(self, streams):
         """Runs streams on another thread until the cluster ends, and waits until all are live."""
@@ -61,16 +49,7 @@ class Cluster(Brokers):
 
     def counter(self, name, topic):
         """Returns the sum of a topic's counter over all brokers."""
-        text = "".join(call(port + 1, "/metrics")[1] for port in self.ports.values())
-        return sum(map(int, re.findall(rf'tidelog_{name}_total{{topic="{topic}"}} (\d+)', text)))
-
-    def processor_seconds(self):
-        """Returns the user and system time of broker 1."""
-        fields = Path(f"/proc/{self.brokers[1].pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-    def resident_kib(self):
-        return int(re.findall(r"VmRSS:\s*(\d+)", Path(f"/proc/{self.brokers[1].pid}/status").read_text())[0])
+        return sum(int(self.metrics(broker).get(f'{name}_total{{topic="{topic}"}}', 0)) for broker in self.ports)
 
 
 def call(port, path, body=None, headers=None):

@@ -4,7 +4,6 @@ At the end, two brokers pause for `--outage` seconds, so that writes time out.
 """
 
 import json
-import signal
 import threading
 import time
 from collections import Counter, defaultdict
@@ -12,7 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count, zip_longest
 from random import Random
 
-from streams_clients import Cluster, Stream, call, until, wait
+from harness.commands import until
+from streams_clients import Stream, StreamCluster, call, wait
 
 PARTITIONS = {"chat": 4, "jobs": 2}
 ROOMS = [f"room-{number:02}" for number in range(100)]
@@ -23,7 +23,7 @@ def faults(options):
     """Compares streams, writes and jobs with the log after faults of three brokers. Each fault occurs at least once."""
     print(f"seed {options.seed}", flush=True)
     random, streams = Random(options.seed), []
-    with Cluster(options.tidelog, 3) as cluster:
+    with StreamCluster(options.tidelog, 3) as cluster:
         for topic, partitions in PARTITIONS.items():
             cluster.tidelog("topic", "create", topic, "-p", partitions)
         cluster.tidelog("queue", "create", "jobs", "-t", "jobs", "--lock", "3s", "--attempts", "none", "--backoff=1s")
@@ -91,10 +91,10 @@ def inject(cluster, random, load, streams, seconds):
 
 def freeze(cluster, brokers, seconds):
     for broker in brokers:
-        cluster.brokers[broker].send_signal(signal.SIGSTOP)
+        cluster.pause(broker)
     time.sleep(seconds)
     for broker in brokers:
-        cluster.brokers[broker].send_signal(signal.SIGCONT)
+        cluster.resume(broker)
 
 
 def catch_up(streams, records):

@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path.append(str(Path(__file__).resolve().parents[1]))
-from cluster import until
+sys.path.append(str(Path(__file__).resolve().parents[3]))
+from harness.commands import until
 from sites import Site, assert_equal, ends, report
 
 TOPICS = "orders", "shipping.dlq"
@@ -44,11 +44,9 @@ class Clients:
         member = site.command("consume", "orders", "--group", "billing", "-o", "start", "-f", "%p %o\n")
         worker = site.command("queue", "consume", "shipping", "-j", 8, "--exec", WORKER.format(phase=phase))
         self.consumers = [site.start(f"group-{phase}", *member), site.start(f"worker-{phase}", *worker)]
-        self.load = subprocess.Popen(["sh", "-c", LOAD, phase], stdout=subprocess.PIPE)
+        self.load = site.start(f"load-{phase}", "sh", "-c", LOAD, phase, stdout=subprocess.PIPE)
         producer = site.command("produce", "orders", "--partitioner", "round-robin")
-        with open(site.home / f"producer-{phase}.log", "w") as log:
-            self.producer = subprocess.Popen(producer, stdin=self.load.stdout, stdout=log, stderr=log)
-        site.started += [self.load, self.producer]
+        self.producer = site.start(f"producer-{phase}", *producer, stdin=self.load.stdout)
 
     def handled(self, kind):
         """Returns the partitions and offsets that the `group` has read, or of the settled `jobs`."""
@@ -136,7 +134,7 @@ def fail_over(west, former):
     """Returns the promoted ends, and what the group and the queue have handled of the records in `west`."""
     copied = {topic: records(west, topic) for topic in TOPICS}
     promoted = ends(west.objects("partition", "mirror", "promote", "east", "--force"))
-    described = [it for topic in TOPICS for it in west.objects("partition", "topic", "describe", topic)]
+    described = [it for topic in TOPICS for it in west.partitions(topic)]
     assert_equal("printed partitions", list(promoted), [(it["topic"], it["partition"]) for it in described])
     for topic in TOPICS:
         assert copied[topic] and set(copied[topic]) <= set(below(west, topic, promoted)), f"{topic} has lost records"

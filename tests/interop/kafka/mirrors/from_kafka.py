@@ -5,15 +5,16 @@ Kafka's clients then compare both sides. A group, a Streams application and a sh
 """
 
 import argparse
-import signal
 import subprocess
 import sys
 import time
 from collections import Counter
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1]))
-from cluster import compiled, python, run, until
+sys.path.append(str(Path(__file__).resolve().parents[3]))
+from harness.apache_kafka import compiled
+from harness.commands import run, until
+from harness.installs import python
 from sites import Site, assert_equal, ends, light, report
 
 try:
@@ -78,7 +79,7 @@ class Move:
 
     def inject_faults(self):
         def own_leader(topic):
-            return self.site.objects("partition", "topic", "describe", topic)[0]["leader"]
+            return self.site.partitions(topic)[0]["leader"]
 
         for name, cluster, leader_of in ("Kafka", self.kafka, self.kafka.leader), ("Tidelog", self.site, own_leader):
             leader = leader_of("aborts-0")
@@ -88,9 +89,9 @@ class Move:
             cluster.wait_until_healthy()
 
             leader = leader_of("compacted-aborts-0")
-            cluster.brokers[leader].send_signal(signal.SIGSTOP)
+            cluster.pause(leader)
             report(f"{name}'s broker {leader} paused: all partitions advanced within {self.wait_for_progress():.0f} s")
-            cluster.brokers[leader].send_signal(signal.SIGCONT)
+            cluster.resume(leader)
             cluster.wait_until_healthy()
             # During a fault, Kafka can answer a commit with an error that ends Streams.
             if self.running["streams"].poll() is not None:

@@ -11,8 +11,9 @@ import sys
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1]))
-from cluster import java, start_kafka, until
+sys.path.append(str(Path(__file__).resolve().parents[3]))
+from harness.apache_kafka import java, start_kafka
+from harness.commands import until
 from sites import Site, light, report
 
 DOCS = Path(__file__).resolve().parents[4] / "docs"
@@ -28,14 +29,13 @@ SCRIPTS = {
 class Terminal(Site):
     """A home directory in which the commands of the manual run. They also start the brokers."""
 
-    def __enter__(self):
+    def set_up(self):
         (programs := self.home / "bin").mkdir()
         (programs / "tidelog").symlink_to(self.program)
         for script, main in SCRIPTS.items():
             (programs / script).write_text(f'#!/bin/sh\nexec {shlex.join(light(java(main)))} "$@"\n')
             (programs / script).chmod(0o755)
         self.environment = {"HOME": str(self.home), "PATH": f"{programs}:{os.environ['PATH']}"}
-        return self
 
     def localised(self, text):
         for broker, port in self.ports.items():
@@ -56,8 +56,7 @@ class Terminal(Site):
     def start_broker(self, broker, line):
         http = "--http", f"127.0.0.1:{self.ports[broker] + 1}"
         arguments = line.replace("data-1", f"data-{broker}").split()[1:]
-        environment = "env", "-i", "-C", self.home, f"HOME={self.home}", *self.configs
-        self.start(f"broker-{broker}", *environment, self.program, *arguments, *http)
+        self.start(f"broker-{broker}", self.program, *arguments, *http, cwd=self.home, env=self.broker_environment)
         until(f"broker {broker} is ready", lambda: self.succeeds("ready", *http))
 
     def follow(self, text):

@@ -5,8 +5,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster import compiled, run, until
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, TopicPartition
+from harness.apache_kafka import compiled
+from harness.commands import run, until
 from secured_kafka import settings
 from sites import assert_equal, light
 

@@ -3,12 +3,15 @@
 The mirror uses a listener with TLS and SCRAM. The brokers and the test's clients use a plain one, as a superuser.
 """
 
+import signal
 from contextlib import suppress
 
-from cluster import java, run, until
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import AclBinding, AdminClient
-from sites import free_port, light
+from harness.apache_kafka import java
+from harness.commands import run, until
+from harness.ports import free_port
+from sites import light
 
 PASSWORD = "a-password-for-the-mirror"
 # All that docs/migrate/mirrors.md asks for.
@@ -88,6 +91,12 @@ class SecuredKafka:
     def kill(self, node):
         self.brokers[node].kill()
         self.brokers[node].wait()
+
+    def pause(self, node):
+        self.brokers[node].send_signal(signal.SIGSTOP)
+
+    def resume(self, node):
+        self.brokers[node].send_signal(signal.SIGCONT)
 
     def leader(self, topic):
         return self.admin.list_topics(topic, timeout=60).topics[topic].partitions[0].leader

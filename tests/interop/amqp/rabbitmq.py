@@ -1,35 +1,26 @@
-"""Starts Tidelog or RabbitMQ for the scripts of this folder, on loopback, on six ports from AMQP_INTEROP_PORT on."""
+"""Runs RabbitMQ on loopback, to compare Tidelog with it."""
 
 import os
-import socket
-import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from subprocess import STDOUT, Popen
 
-HERE = Path(__file__).resolve().parent
-PORT = int(os.environ.get("AMQP_INTEROP_PORT", 19000))
-
-# Clusters and the installation of clients are shared with the scripts for Kafka, which read these variables.
-os.environ["KAFKA_INTEROP_PORT"] = str(PORT)
-os.environ["KAFKA_INTEROP_CLIENTS"] = os.environ.get("AMQP_INTEROP_CLIENTS", f"{HERE}/../../../target/amqp-clients")
-sys.path.append(str(HERE.parent / "kafka"))
-
-from cluster import Brokers, Skipped, each, installed, jars, python, run, until
-
-__all__ = ["HERE", "PORT", "Brokers", "Skipped", "each", "installed", "jars", "python", "rabbitmq", "run", "until"]
+from harness.commands import until
+from harness.installs import ROOT
+from harness.parts import Skipped
+from harness.ports import free_port, listens
 
 
 @contextmanager
-def rabbitmq(management_port: int | None = None) -> Iterator[None]:
-    """Runs one node on PORT, from the conda prefix that AMQP_INTEROP_RABBITMQ names. It has no plugins by default."""
-    prefix = Path(os.environ.get("AMQP_INTEROP_RABBITMQ", HERE / "../../../target/peers/conda")).resolve()
+def rabbitmq(port: int, management_port: int | None = None) -> Iterator[None]:
+    """Runs one node, from the conda prefix that AMQP_INTEROP_RABBITMQ names. It has no plugins by default."""
+    prefix = Path(os.environ.get("AMQP_INTEROP_RABBITMQ", ROOT / "target/peers/conda")).resolve()
     if not (server := prefix / "lib/rabbitmq/sbin/rabbitmq-server").exists():
         raise Skipped(f"micromamba create -p {prefix} -c conda-forge rabbitmq-server=4.2")
     with tempfile.TemporaryDirectory() as home, open(output := Path(home, "output"), "w") as log:
-        config = f"listeners.tcp.1 = 127.0.0.1:{PORT}\n"
+        config = f"listeners.tcp.1 = 127.0.0.1:{port}\n"
         if management_port:
             config += f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {management_port}\n"
             Path(home, "plugins").write_text("[rabbitmq_management].\n")
@@ -39,9 +30,9 @@ def rabbitmq(management_port: int | None = None) -> Iterator[None]:
             "LANG": "C.UTF-8",
             "PATH": f"{prefix}/bin:{os.environ['PATH']}",
             "ERL_EPMD_ADDRESS": "127.0.0.1",
-            "ERL_EPMD_PORT": str(PORT + 1),
+            "ERL_EPMD_PORT": str(free_port()),
             "ERL_AFLAGS": "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}",
-            "RABBITMQ_DIST_PORT": str(PORT + 2),
+            "RABBITMQ_DIST_PORT": str(free_port()),
             "RABBITMQ_NODENAME": "interop@localhost",
             "RABBITMQ_CONFIG_FILE": f"{home}/rabbitmq.conf",
             "RABBITMQ_ENABLED_PLUGINS_FILE": f"{home}/plugins",
@@ -52,13 +43,12 @@ def rabbitmq(management_port: int | None = None) -> Iterator[None]:
         }
         epmd, node = (Popen([it], cwd=home, env=environment, stdout=log, stderr=STDOUT) for it in ("epmd", server))
 
-        def listens() -> bool:
+        def is_ready() -> bool:
             assert node.poll() is None, f"RabbitMQ has exited: {output.read_text()[-2000:]}"
-            with socket.socket() as probe:
-                return probe.connect_ex(("127.0.0.1", PORT)) == 0
+            return listens(port)
 
         try:
-            until("RabbitMQ listens", listens)
+            until("RabbitMQ listens", is_ready)
             yield
         finally:
             for process in (node, epmd):
