@@ -143,7 +143,8 @@ def turn(cluster: Cluster, system: System, load: str, options: argparse.Namespac
             log.write(line)
             if "confirmed: " in line:
                 lines.append(line)
-                samples.append((time.monotonic(), 1e6 * processor_seconds(*system.pids), 1e6 * processor_seconds(client.pid)))
+                used_us = 1e6 * processor_seconds(*system.pids), 1e6 * processor_seconds(client.pid)
+                samples.append((time.monotonic(), *used_us))
             if len(lines) == end:
                 break
         client.kill()

@@ -2,7 +2,8 @@
 
 Publishers with confirms write to queues, to a topic exchange, to an exclusive queue of another broker, and to a queue
 whose consumer rejects everything to a dead-letter exchange. One writes to two queues in transactions, and one calls
-the tasks of a Celery worker. Each round has every kind of fault once, in an order that the seed decides.
+the tasks of a Celery worker. Each round has every kind of fault once, in an order that the seed decides. The
+first round is always complete.
 
 The run fails unless:
 - every confirmed message is delivered, and every confirmed task runs;
@@ -17,11 +18,8 @@ silences both.
 """
 
 import argparse
-import random
-import signal
 import sys
 import time
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -30,13 +28,13 @@ from statistics import median
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 from faults_history import FLOWS, History, record
 from harness.cluster import Cluster
-from harness.commands import until
+from harness.faults import Driver, cut, inject, kill, move, pause, restart, transfer
 from harness.usage import memory_kib
 from py_amqp import clients_python
 
-FAULTS = ["kill", "restart", "cut", "pause", "transfer", "move"]
+FAULTS = {fault.__name__: fault for fault in (kill, restart, cut, pause, transfer, move)}
 TOPICS = ["steady", "ordered", "shared", "left", "right", "rejected", "rejected.dlq", "dead", "celery"]
-STEADY, VICTIMS = 1, [2, 3, 4]
+STEADY = 1
 # A broker loses its consumers and exclusive queues after 10 s offline. Outages end before, around and after that.
 OUTAGE_SECONDS = [1, 4, 11, 18]
 PATIENCE_SECONDS = 120
@@ -44,12 +42,13 @@ PATIENCE_SECONDS = 120
 GROWTH_MIB_MAX = 8
 
 
-class Run:
-    def __init__(self, cluster: Cluster, seed: int) -> None:
-        self.cluster, self.random, self.began = cluster, random.Random(seed), time.monotonic()
+class Load(Driver):
+    def __init__(self, cluster: Cluster, seed: int | None) -> None:
+        self.cluster = cluster
         self.history = History(cluster.home / "history")
         self.memory_mib: list[float] = []
-        self.say(f"seed {seed}, logs in {cluster.home}")
+        super().__init__(cluster, seed=seed)
+        self.say(f"logs in {cluster.home}")
         program = clients_python(), "-B", Path(__file__).with_name("faults_clients.py")
         self.clients = {
             role: cluster.start(role, *program, role, cluster.home, *cluster.ports.values())
@@ -58,7 +57,7 @@ class Run:
 
     def say(self, text: str) -> None:
         record(self.history.file, "step", text)
-        print(f"{time.monotonic() - self.began:5.0f} s  {text}", flush=True)
+        super().say(text)
 
     def wait(self, problems: Callable[[History], Iterable[str]]) -> None:
         deadline = time.monotonic() + PATIENCE_SECONDS
@@ -70,103 +69,48 @@ class Run:
 
     def progress(self, flows: Iterable[str] = FLOWS) -> None:
         """Waits for the confirm and the delivery of messages that are not sent yet."""
-        began, sent = time.monotonic(), {flow: self.history.read().last("sent", flow) for flow in flows}
+        sent = {flow: self.history.read().last("sent", flow) for flow in flows}
         self.wait(lambda history: (f"{it} is stalled" for it in sent if not history.has_passed(it, sent[it])))
-        self.say(f"  {len(sent)} of {len(FLOWS)} flows checked: progress after {time.monotonic() - began:.1f} s")
 
-    def check(self) -> None:
-        for broker, process in self.cluster.brokers.items():
-            assert process.poll() is None, f"broker {broker} has exited"
-            assert not any("panicked" in it for it in self.cluster.lines(f"broker-{broker}.log")), f"{broker} panicked"
-        violations = list(self.history.read().violations())
-        assert not violations, "\n".join(violations)
+    def outage(self, fault: str) -> None:
+        seconds = self.random.choice(OUTAGE_SECONDS)
+        time.sleep(seconds)
+        if seconds == max(OUTAGE_SECONDS):
+            # The clients of a silent broker keep waiting for it, while those of a killed one reconnect.
+            self.progress(FLOWS if fault == "kill" else ["steady"])
+        self.say("  the outage ends")
+
+    def topics(self, fault: str) -> list[str]:
+        return ["__amqp", *self.random.sample(TOPICS, 6 if fault == "transfer" else 3)]
+
+    def victims(self, cluster: Cluster) -> list[int]:
+        return [broker for broker in cluster.ports if broker != STEADY]
 
     @contextmanager
-    def hit(self, fault: str, broker: int | None = None) -> Iterator[int]:
+    def hit(self, broker: int) -> Iterator[None]:
         """Excuses the disconnects of one broker until the cluster has recovered."""
-        broker = broker or self.random.choice(VICTIMS)
-        self.say(f"{fault} of broker {broker}")
         record(self.history.file, "hit", broker)
-        yield broker
+        yield
         self.cluster.wait_until_healthy()
         self.progress()
         record(self.history.file, "recovered", broker)
 
-    def outage(self, available: Iterable[str]) -> None:
-        time.sleep(seconds := self.random.choice(OUTAGE_SECONDS))
-        if seconds == max(OUTAGE_SECONDS):
-            self.progress(available)
-        self.say("  the outage ends")
+    def check(self) -> None:
+        # A quiet time shows the disconnects that no fault excuses.
+        time.sleep(self.random.uniform(2, 5))
+        self.check_history()
+        self.memory_mib.append(memory_kib(self.cluster.brokers[STEADY].pid) / 1024)
 
-    def kill(self) -> None:
-        with self.hit("SIGKILL") as broker:
-            self.cluster.kill(broker)
-            self.outage(FLOWS)
-            self.cluster.serve(broker)
-
-    def restart(self) -> None:
-        for broker in VICTIMS:
-            with self.hit("SIGTERM", broker):
-                self.cluster.restart(broker)
-
-    def cut(self) -> None:
-        is_mutual = self.random.random() < 0.7
-        with self.hit("cut" if is_mutual else "one-way cut") as broker:
-            others = [it for it in self.cluster.ports if it != broker]
-            cuts = {broker: others} | {it: [broker] for it in others if is_mutual}
-            for source, targets in cuts.items():
-                # The request has one field, with the packed IDs.
-                self.cluster.call(source, "Admin/SetLinkCuts", bytes([0x0A, len(targets), *targets]))
-            self.outage(["steady"])
-            for source in cuts:
-                self.cluster.call(source, "Admin/SetLinkCuts")
-
-    def pause(self) -> None:
-        with self.hit("SIGSTOP") as broker:
-            self.cluster.brokers[broker].send_signal(signal.SIGSTOP)
-            self.outage(["steady"])
-            self.cluster.brokers[broker].send_signal(signal.SIGCONT)
-
-    def topics(self, count: int) -> list[str]:
-        return ["__amqp", *self.random.sample(TOPICS, count)]
-
-    def administer(self, *words: str) -> None:
-        self.say(command := " ".join(words))
-        until(f"`{command}` succeeds", lambda: self.cluster.succeeds("cluster", *words))
-
-    def transfer(self) -> None:
-        for topic in self.topics(6):
-            partition = self.cluster.partitions(topic)[0]
-            followers = [it for it in partition["replicas"] if it != partition["leader"]]
-            self.administer("transfer-leader", f"{topic}/0", str(self.random.choice(followers)))
-        self.progress()
-
-    def move(self) -> None:
-        for topic in self.topics(3):
-            before = self.cluster.partitions(topic)[0]["replicas"]
-            after = [it for it in self.cluster.ports if it not in before] + self.random.sample(before, 2)
-            self.administer("reassign", f"{topic}/0", ",".join(map(str, after)))
-        self.cluster.wait_until_healthy()
-        self.progress()
-
-    def inject(self, faults: list[str], minutes: float) -> None:
-        done: Counter[str] = Counter()
-        pending: list[str] = []
-        self.progress()
-        while time.monotonic() < self.began + 60 * minutes:
-            pending = pending or self.random.sample(faults, len(faults))
-            getattr(self, fault := pending.pop())()
-            done[fault] += 1
-            time.sleep(self.random.uniform(2, 5))
-            self.check()
-            self.memory_mib.append(memory_kib(self.cluster.brokers[STEADY].pid) / 1024)
-        self.say(f"faults: {dict(done)}")
+    def check_history(self) -> None:
+        violations = list(self.history.read().violations())
+        assert not violations, "\n".join(violations)
 
     def drain(self) -> None:
         (self.cluster.home / "stop").touch()
         self.wait(lambda history: ["a publish has no confirm"] if history.counts["finished"] < len(FLOWS) else [])
         self.wait(History.missing)
-        self.check()
+        self.cluster.check_brokers()
+        self.check_history()
         self.say(f"events: {dict(self.history.counts)}")
 
     def check_memory(self, minutes: float) -> None:
@@ -182,15 +126,16 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program")
     parser.add_argument("--minutes", type=float, default=30)
-    parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
-    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=FAULTS)
+    parser.add_argument("--seed", type=int, help="default: a random one")
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=list(FAULTS))
     options = parser.parse_args()
     clients_python()
     with Cluster(options.program, 4, keep_after_failure=True, allow_link_cuts="true") as cluster:
-        run = Run(cluster, options.seed)
-        run.inject(options.faults, options.minutes)
-        run.drain()
-        run.check_memory(options.minutes)
+        load = Load(cluster, options.seed)
+        faults = [FAULTS[name] for name in options.faults]
+        inject(load, faults, count=len(faults), seconds=60 * options.minutes)
+        load.drain()
+        load.check_memory(options.minutes)
     print("ok")
 
 

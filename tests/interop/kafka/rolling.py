@@ -1,23 +1,22 @@
 """Runs Kafka clients through planned changes of a cluster: rolling.py TIDELOG [ROUNDS [CLIENT...]]
 
 In each round, every broker is restarted (SIGTERM), every leadership is transferred, and one partition of each client
-moves away from its leader. All clients run at once, with the drivers of clients.py. The run fails if an error reaches a
-driver, if a client stalls, or if an acknowledged record is not consumed.
+moves away from its leader, in a random order. All clients run at once, with the drivers of clients.py. The run fails if
+an error reaches a driver, if a client stalls, or if an acknowledged record is not consumed.
 """
 
 import os
 import sys
-import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 from clients import CLIENTS, check_stored
 from harness.cluster import Cluster
 from harness.commands import until
+from harness.faults import Driver, inject, move, restart, transfer
 from harness.parts import Skipped, skip
 
-BROKERS = [1, 2, 3, 4]
+FAULTS = [restart, transfer, move]
 # A driver begins a line of its log with this if a call or a callback of its client reports an error.
 ERROR = "application error: "
 
@@ -29,6 +28,7 @@ class Client:
         self.cluster, self.name = cluster, name
         roles = {f"{name}-a": "consume", f"{name}-b": "consume", f"{name}-acknowledged": "produce"}
         self.programs = {file: cluster.start(file, *driver, it, cluster.bootstrap, name) for file, it in roles.items()}
+        self.wait("reads with both members", lambda: self.numbers("a") and self.numbers("b"))
 
     def numbers(self, *files):
         return {int(line) for file in files for line in self.cluster.lines(f"{self.name}-{file}")}
@@ -58,27 +58,21 @@ class Client:
         return check_stored(self.cluster, self.name, self.numbers("acknowledged"), CLIENTS[self.name][1])
 
 
-def one_round(cluster, clients, number):
-    def transfer(topic):
-        for partition in cluster.partitions(topic):
-            name = f"{topic}/{partition['partition']}"
-            # The command fails if the leadership changes at the same time.
-            until(f"{name} is transferred", lambda: cluster.succeeds("cluster", "transfer-leader", name))
+class Load(Driver):
+    """Starts all clients, and waits until they read."""
 
-    def move(topic):
-        partition = cluster.partitions(topic)[number % 3]
-        leaving = partition["leader"] or partition["replicas"][0]
-        others = ",".join(str(broker) for broker in BROKERS if broker != leaving)
-        cluster.tidelog("cluster", "reassign", f"{topic}/{number % 3}", others)
+    def __init__(self, cluster, drivers):
+        super().__init__(cluster)
+        # Java takes longest to start, so it starts before the others load the machine.
+        self.clients = [Client(cluster, name, drivers[name]) for name in sorted(drivers, key=lambda it: it != "java")]
 
-    for broker in BROKERS:
-        cluster.restart(broker)
-    topics = [client.name for client in clients]
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(transfer, ["__coordinator", *topics]))
-        list(pool.map(move, topics))
-    for client in clients:
-        client.progress()
+    def progress(self):
+        for client in self.clients:
+            client.progress()
+
+    def topics(self, fault):
+        own = [client.name for client in self.clients]
+        return ["__coordinator", *own] if fault == "transfer" else own
 
 
 def main(program, rounds="20", *names):
@@ -91,7 +85,7 @@ def main(program, rounds="20", *names):
             drivers[name] = CLIENTS[name][0]()
         except Skipped as reason:
             skip(name, reason, names)
-    with Cluster(program, len(BROKERS)) as cluster:
+    with Cluster(program, 4) as cluster:
         for name in drivers:
             cluster.tidelog("topic", "create", name, "-p", 3, "-r", 3)
         # The first group creates `__coordinator`. Some clients report that it is missing until then, as in Kafka.
@@ -100,16 +94,9 @@ def main(program, rounds="20", *names):
             lambda: cluster.succeeds("group", "seek", "first", "--to", "end", "--topics", name),
         )
         cluster.wait_until_healthy()
-        clients = []
-        # Java takes longest to start, so it starts before the others load the machine.
-        for name in sorted(drivers, key=lambda it: it != "java"):
-            client = Client(cluster, name, drivers[name])
-            clients.append(client)
-            client.wait("reads with both members", lambda: client.numbers("a") and client.numbers("b"))
-        for number in range(int(rounds)):
-            one_round(cluster, clients, number)
-            print(f"round {number + 1} of {rounds}: no error until {time.strftime('%X')}", flush=True)
-        for client in clients:
+        load = Load(cluster, drivers)
+        inject(load, FAULTS, count=int(rounds) * len(FAULTS))
+        for client in load.clients:
             print(f"{client.name}: {client.finish()}", flush=True)
 
 

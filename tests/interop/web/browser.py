@@ -292,7 +292,8 @@ def tickets():
 
 
 def resumes(scheme, protocol, **configs):
-    with Cluster(sys.argv[1], 1, first_port=BROKER_PORT, web_origins=PAGE, **configs) as cluster, site(BROKER) as (visit, _):
+    cluster = Cluster(sys.argv[1], 1, first_port=BROKER_PORT, web_origins=PAGE, **configs)
+    with cluster, site(BROKER) as (visit, _):
         cluster.tidelog("topic", "create", "t", "-p", 3)
         page, protocols, values, url = visit(), set(), [], BROKER.replace("http", scheme)
         network = page.context.new_cdp_session(page)

@@ -12,8 +12,10 @@ from itertools import count, zip_longest
 from random import Random
 
 from harness.commands import until
+from harness.faults import Driver, inject, kill, pause, restart, transfer
 from streams_clients import Stream, StreamCluster, call, wait
 
+FAULTS = [kill, restart, pause, transfer]
 PARTITIONS = {"chat": 4, "jobs": 2}
 ROOMS = [f"room-{number:02}" for number in range(100)]
 REFUSED, UNKNOWN = (429, 503), (0, 504)
@@ -21,24 +23,18 @@ REFUSED, UNKNOWN = (429, 503), (0, 504)
 
 def faults(options):
     """Compares streams, writes and jobs with the log after faults of three brokers. Each fault occurs at least once."""
-    print(f"seed {options.seed}", flush=True)
-    random, streams = Random(options.seed), []
     with StreamCluster(options.tidelog, 3) as cluster:
         for topic, partitions in PARTITIONS.items():
             cluster.tidelog("topic", "create", topic, "-p", partitions)
         cluster.tidelog("queue", "create", "jobs", "-t", "jobs", "--lock", "3s", "--attempts", "none", "--backoff=1s")
-        load = Load(list(cluster.ports.values()))
-        for number in range(options.streams):
-            keys = random.sample(ROOMS, random.randint(1, 3))
-            rooms = {"keys": keys} if number % 9 else {"prefix": keys[0][:-1]}
-            drops = random.choice([0, 0, 0.05])
-            streams.append(Stream(f"{options.seed}-{number}", number % 4 == 0, load.ports, rooms, drops))
-        cluster.follow(streams)
+        driver = Rooms(cluster, options)
+        load = driver.load
+        streams = driver.streams
         try:
-            load.start(random)
-            inject(cluster, random, load, streams, options.seconds)
+            load.start(driver.random)
+            inject(driver, FAULTS, count=len(FAULTS), seconds=options.seconds)
             if options.outage:
-                freeze(cluster, random.sample(list(cluster.ports), 2), options.outage)
+                freeze(cluster, driver.random.sample(list(cluster.ports), 2), options.outage)
                 load.progress()
             load.drain()
         finally:
@@ -56,37 +52,29 @@ def faults(options):
         print(f"events: {dict(events)}\nanswers: {dict(sorted(load.answers.items()))}")
 
 
-def inject(cluster, random, load, streams, seconds):
-    def kill():
-        cluster.kill(broker := random.randint(1, 3))
-        time.sleep(random.uniform(0, 4))
-        cluster.serve(broker)
+class Rooms(Driver):
+    """A load, and streams that follow its rooms."""
 
-    def restart():
-        for broker in random.sample(list(cluster.ports), 3):
-            cluster.restart(broker)
+    def __init__(self, cluster, options):
+        super().__init__(cluster, seed=options.seed)
+        self.load = Load(list(cluster.ports.values()))
+        self.streams = []
+        for number in range(options.streams):
+            keys = self.random.sample(ROOMS, self.random.randint(1, 3))
+            rooms = {"keys": keys} if number % 9 else {"prefix": keys[0][:-1]}
+            drops = self.random.choice([0, 0, 0.05])
+            self.streams.append(Stream(f"{options.seed}-{number}", number % 4 == 0, self.load.ports, rooms, drops))
+        cluster.follow(self.streams)
 
-    def pause():
-        freeze(cluster, [random.randint(1, 3)], random.uniform(1, 6))
+    def progress(self):
+        self.load.progress()
+        catch_up(self.streams, list(self.load.stored["chat"]))
 
-    def transfer():
-        for name in (f"{topic}/{number}" for topic, partitions in PARTITIONS.items() for number in range(partitions)):
-            until(f"{name} is transferred", lambda name=name: cluster.succeeds("cluster", "transfer-leader", name))
+    def outage(self, fault):
+        time.sleep(self.random.uniform(0, 4) if fault == "kill" else self.random.uniform(1, 6))
 
-    began = time.monotonic()
-    load.progress()
-    for cycle in count():
-        for fault in random.sample([kill, restart, pause, transfer], 4):
-            if cycle and time.monotonic() > began + seconds:
-                return
-            fault()
-            cluster.wait_until_healthy()
-            healthy = time.monotonic()
-            # The next fault would hide a stalled stream, as it forces a reconnect.
-            load.progress()
-            catch_up(streams, list(load.stored["chat"]))
-            lag = time.monotonic() - healthy
-            print(f"{healthy - began:5.1f} s: {fault.__name__}; clients caught up in {lag:.1f} s", flush=True)
+    def topics(self, fault):
+        return list(PARTITIONS)
 
 
 def freeze(cluster, brokers, seconds):
