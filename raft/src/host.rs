@@ -159,7 +159,7 @@ impl Host {
         let pace = Pace::new(config.reassignment_rate_bytes);
         let peers = Peers::new(me, config.address, addresses, config.connector, pace, marks);
         if !is_new {
-            lost_time::recall(environment.as_ref(), path, peers.clock()).map_err(io_error)?;
+            lost_time::recall_lost_time(environment.as_ref(), path, peers.clock()).map_err(io_error)?;
         }
         Ok(Self {
             environment,

@@ -9,12 +9,13 @@ use super::LogWriter;
 
 /// Pages are evicted in aligned steps of this size, that of the kernel's largest page. At least one step stays cached,
 /// for the consumers that arrive if the replica becomes the leader.
-const STEP_BYTES: u64 = 2 * 1024 * 1024;
+const EVICTION_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 impl LogWriter {
     /// Evicts pages of the active segment, which is synced up to `synced_bytes`.
     pub(super) fn evict(&mut self, synced_bytes: u64) {
-        let end = (synced_bytes.min(self.active.tail.position_bytes) / STEP_BYTES).saturating_sub(1) * STEP_BYTES;
+        let end = (synced_bytes.min(self.active.tail.position_bytes) / EVICTION_STEP_BYTES).saturating_sub(1)
+            * EVICTION_STEP_BYTES;
         let start = std::mem::replace(&mut self.active.evicted_bytes, end);
         if start < end && !self.shared.expects_reads.load(Ordering::Relaxed) {
             self.active.file.evict(start..end);
@@ -49,10 +50,10 @@ mod tests {
                 log.writer.append(&[entry(&log, 0, BatchBuilder::new(Compression::None), &records)]).unwrap();
                 commit(&mut log).unwrap();
             }
-            let mapping = log.writer.active.file.map(3 * STEP_BYTES).unwrap();
+            let mapping = log.writer.active.file.map(3 * EVICTION_STEP_BYTES).unwrap();
             let has_no_disk = rustix::fs::statfs(dir.path()).unwrap().f_type == TMPFS_MAGIC;
-            assert_eq!(mapping.is_in_memory(0..2 * STEP_BYTES), expects_reads || has_no_disk);
-            assert!(mapping.is_in_memory(2 * STEP_BYTES..3 * STEP_BYTES));
+            assert_eq!(mapping.is_in_memory(0..2 * EVICTION_STEP_BYTES), expects_reads || has_no_disk);
+            assert!(mapping.is_in_memory(2 * EVICTION_STEP_BYTES..3 * EVICTION_STEP_BYTES));
             assert_eq!(log.reader.read(Offset::new(0), Offset::new(12), u64::MAX).unwrap().batches.len(), 12);
         }
     }

@@ -9,7 +9,7 @@ use tidelog_log::small_file::{self, SmallFileError, SmallFileKind};
 use super::{Host, HostError};
 use crate::clock::{ClusterClock, LostTime};
 
-const FILE: &str = "lost-time";
+const LOST_TIME_FILE: &str = "lost-time";
 
 /// Release 0.4.0 wrote this file while it doubted a jump of the time.
 const JUMP_FILE: &str = "clock-jump";
@@ -26,7 +26,7 @@ impl Host {
         }
         let payload = clock.lost_time().encode();
         self.in_dir(self.path().to_owned(), move |environment, dir| {
-            small_file::write(environment, &dir.join(FILE), SmallFileKind::LostTime, &payload)
+            small_file::write(environment, &dir.join(LOST_TIME_FILE), SmallFileKind::LostTime, &payload)
         })
         .await
     }
@@ -43,8 +43,8 @@ impl Host {
 
 /// Passes the list of the previous run to the clock. A damaged file counts as a list that knows nothing, which only
 /// keeps records longer.
-pub(super) fn recall(environment: &dyn Environment, dir: &Path, clock: &ClusterClock) -> io::Result<()> {
-    let stored = match small_file::read(environment, &dir.join(FILE), SmallFileKind::LostTime) {
+pub(super) fn recall_lost_time(environment: &dyn Environment, dir: &Path, clock: &ClusterClock) -> io::Result<()> {
+    let stored = match small_file::read(environment, &dir.join(LOST_TIME_FILE), SmallFileKind::LostTime) {
         Ok(Some(payload)) => Some(LostTime::decode(&payload).unwrap_or_default()),
         Ok(None) => open_if_there(environment, &dir.join(JUMP_FILE), OpenMode::Read)?.map(|_| LostTime::default()),
         Err(SmallFileError::Io { error, .. }) => return Err(error),

@@ -11,7 +11,7 @@ use crate::directory::DirectoryIdentity;
 use crate::metadata_group::MetadataGroup;
 
 /// An empty file in the data directory. While it exists, a start sets the metadata log aside.
-const FILE: &str = "metadata-superseded";
+const SUPERSEDED_METADATA_FILE: &str = "metadata-superseded";
 
 impl Host {
     /// Makes the next start copy the metadata from the cluster, if a forced recovery has superseded those of `group`.
@@ -26,7 +26,7 @@ impl Host {
         let identity = DirectoryIdentity { is_founder: false, ..self.me.identity };
         self.in_dir(self.path().to_owned(), move |environment, dir| {
             identity.write(environment, dir)?;
-            mark(environment, dir, FILE)
+            mark(environment, dir, SUPERSEDED_METADATA_FILE)
         })
         .await
     }
@@ -47,7 +47,7 @@ impl Host {
             return Ok(());
         }
         self.in_dir(self.path().to_owned(), |environment, dir| {
-            environment.remove_file(&dir.join(FILE))?;
+            environment.remove_file(&dir.join(SUPERSEDED_METADATA_FILE))?;
             environment.sync_dir(dir)
         })
         .await
@@ -55,7 +55,7 @@ impl Host {
 
     async fn has_superseded_metadata(&self) -> Result<bool, HostError> {
         self.in_dir(self.path().to_owned(), |environment, dir| {
-            Ok(environment.list_files(dir)?.iter().any(|file| file == FILE))
+            Ok(environment.list_files(dir)?.iter().any(|file| file == SUPERSEDED_METADATA_FILE))
         })
         .await
     }

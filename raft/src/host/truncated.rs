@@ -10,7 +10,7 @@ use crate::snapshot::files::state_dir;
 use crate::{ConfirmedTime, RunningTime};
 
 /// In this folder of the data directory, the name of each file starts with `{topic_id}_{partition}_`.
-const DIR: &str = "truncated";
+const TRUNCATED_DIR: &str = "truncated";
 
 impl Host {
     /// Checks whether a replica has saved records that it had to truncate.
@@ -29,7 +29,7 @@ impl Host {
     pub async fn detach_truncated_records(&self, identity: LogIdentity) -> Result<(), HostError> {
         self.in_dir(self.path().to_owned(), move |environment, data_dir| {
             let from = state_dir(&identity.dir(data_dir));
-            let to = data_dir.join(DIR);
+            let to = data_dir.join(TRUNCATED_DIR);
             for name in or_none(truncated::list(environment, &from))? {
                 environment.create_dir_all(&to)?;
                 environment.sync_dir(data_dir)?;
@@ -68,7 +68,7 @@ impl Host {
     }
 
     async fn remove_detached(&self, is_due: impl Fn(&str) -> bool + Send + 'static) -> Result<u64, HostError> {
-        self.in_dir(self.path().join(DIR), move |environment, dir| {
+        self.in_dir(self.path().join(TRUNCATED_DIR), move |environment, dir| {
             let mut names = or_none(truncated::list(environment, dir))?;
             names.retain(|name| is_due(name));
             names.iter().try_for_each(|name| environment.remove_file(&dir.join(name)))?;

@@ -17,7 +17,7 @@ use crate::consensus::type_config::LogId;
 use crate::tasks::blocking;
 
 /// How long a broker waits for the answer of a replica.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {
     /// Asks `replicas` whether they have committed `log` up to `last`. One denial decides; `None` if none can tell.
@@ -37,7 +37,7 @@ impl Peers {
     async fn has_committed(&self, replica: ReplicaId, log: &ReplicaLog, end: LogEnd) -> Option<bool> {
         let request = wire::request(log.identity, replica, Message::Compare(end));
         let link = self.link(replica.broker());
-        match timeout(ASK_TIMEOUT, link.urgent.ask(request, ASK_TIMEOUT)).await {
+        match timeout(COMPARE_TIMEOUT, link.urgent.ask(request, COMPARE_TIMEOUT)).await {
             Ok(Some(Reply::HasLog(has_log))) => Some(has_log),
             _ => None,
         }
@@ -45,7 +45,7 @@ impl Peers {
 }
 
 /// Checks whether `log` has committed all of the log with this `end`; `None` if it cannot tell.
-pub(super) async fn answer(log: &ReplicaLog, end: &LogEnd) -> Option<bool> {
+pub(super) async fn answer_comparison(log: &ReplicaLog, end: &LogEnd) -> Option<bool> {
     let last = wire::read_entry_id(end.last?)?;
     if let Some(has_log) = log.history.has_committed(&wire::read_terms(&end.term_starts), last) {
         return Some(has_log);

@@ -10,12 +10,12 @@ use crate::replica::Replica;
 use crate::tasks::blocking;
 
 /// How much one call reads, so that other moves go on.
-const STEP_BYTES: u64 = 256 * 1024 * 1024;
+const VERIFY_STEP_BYTES: u64 = 256 * 1024 * 1024;
 
-const PART_BYTES: u64 = 1024 * 1024;
+const VERIFY_PART_BYTES: u64 = 1024 * 1024;
 
 /// After a longer pause, the verification was that of an earlier move, and starts again.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const VERIFY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// How far a verification has come.
 pub(super) struct Verified {
@@ -26,7 +26,7 @@ pub(super) struct Verified {
 impl Replica {
     /// Continues the verification. Returns whether it is complete: each entry is intact, or damaged on every replica.
     pub(super) async fn is_fit_to_be_alone(&self) -> bool {
-        let resumed = self.verified.lock().take().filter(|verified| verified.at.elapsed() < PAUSE_MAX);
+        let resumed = self.verified.lock().take().filter(|verified| verified.at.elapsed() < VERIFY_PAUSE_MAX);
         let from = resumed.map_or(RaftIndex::ZERO, |verified| verified.end);
         let reader = self.log.reader.clone();
         let Ok((mut end, outcome)) = blocking(move || verify(&reader, from)).await else { return false };
@@ -49,8 +49,8 @@ fn verify(reader: &LogReader, from: RaftIndex) -> (RaftIndex, Result<bool, ReadE
     let mut source = reader.source(from..reader.committed_end());
     let mut end = from;
     let mut read_bytes = 0;
-    while read_bytes < STEP_BYTES {
-        let frames = match source.next_part(PART_BYTES) {
+    while read_bytes < VERIFY_STEP_BYTES {
+        let frames = match source.next_part(VERIFY_PART_BYTES) {
             Ok(Some(part)) => part.frames,
             last => return (end, last.map(|_| true)),
         };

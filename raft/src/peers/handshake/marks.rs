@@ -18,7 +18,7 @@ use crate::peers::Peers;
 use crate::tasks::blocking;
 
 /// How long a broker waits for the mark of another.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const MARK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Marks the refusal of a directory's mark. It is final, whichever broker sends it.
 const OUTDATED: &str = "tidelog-outdated-directory";
@@ -67,8 +67,8 @@ impl Peers {
     async fn fetch_mark(&self, broker: BrokerId, advance: bool) {
         let message = Some(Message::Mark(peer::MarkRequest { advance }));
         let link = self.link(broker);
-        let reply = link.urgent.ask(peer::Request { message, ..peer::Request::default() }, ASK_TIMEOUT);
-        if let Ok(Some(Reply::Mark(mark))) = timeout(ASK_TIMEOUT, reply).await {
+        let reply = link.urgent.ask(peer::Request { message, ..peer::Request::default() }, MARK_TIMEOUT);
+        if let Ok(Some(Reply::Mark(mark))) = timeout(MARK_TIMEOUT, reply).await {
             self.0.marks.note(broker, mark);
         }
     }
