@@ -16,7 +16,7 @@
 //! | `salvage` | chooses the records for a log whose key is lost |
 //! | `overlay` | shows offline tools the completed segments |
 //!
-//! `writer/journaled.rs` has the part of each log, and `storage/group_commit/generations.rs` decides when a file is free.
+//! `writer.rs` has the part of each log, and `storage/group_commit/generations.rs` decides when a file is free.
 
 mod files;
 mod overlay;

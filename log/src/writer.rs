@@ -1,18 +1,18 @@
 //! Writing a log. A log has exactly one writer.
+//!
+//! This file has the writer's state, and all that makes entries durable: syncs, checkpoints, write-outs and the log's
+//! part in the append journal. Each operation that changes which entries the log has is in a module of its own:
+//! `append`, `truncate` and `start`.
 
 mod append;
-mod checkpoint;
 mod error;
-mod evict;
-mod journaled;
-mod reset;
-mod roll;
 mod start;
 mod truncate;
 pub(crate) mod turn;
-mod write_out;
 
 use std::io;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -20,11 +20,9 @@ use tidelog_proto::ids::{Offset, RaftIndex};
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
 
 pub use append::Appended;
-pub(crate) use checkpoint::PendingCheckpoint;
 pub use error::{AppendError, WriteError};
-pub(crate) use journaled::JournalUse;
-pub(crate) use write_out::PendingWriteOut;
 
+use crate::append_journal::{AppendJournal, SegmentRange};
 use crate::checkpoint::{Checkpoint, CleanEnd, JournalKey};
 use crate::config::{ConfigError, LogConfig, RollLimits};
 use crate::continuity::FrameChain;
@@ -39,6 +37,14 @@ use crate::segment::write_buffer::Staging;
 use crate::segment::{Segment, SegmentContext, SegmentIndexes};
 use crate::view::{CurrentView, LogEnd, LogView, SharedLog};
 use crate::writer::turn::CompactionTurns;
+
+/// A segment with this many unsynced bytes is synced itself. Appends wait for that sync on all replicas at the same
+/// time, so it must be short.
+const UNSYNCED_BYTES_MAX: u64 = 256 * 1024;
+
+/// Pages are evicted in aligned steps of this size, that of the kernel's largest page. At least one step stays cached,
+/// for the consumers that arrive if the replica becomes the leader.
+const EVICTION_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 /// Appends to one partition's log, truncates it, and advances its start.
 ///
@@ -104,6 +110,69 @@ impl PendingSync {
     /// The sync failed. Pass the error to [`LogWriter::finish_sync`].
     pub fn run(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+}
+
+/// A prepared checkpoint. It can be written on another thread while the writer continues to append.
+#[derive(Debug)]
+pub(crate) struct PendingCheckpoint {
+    context: Arc<SegmentContext>,
+    checkpoint: Checkpoint,
+    key: Option<JournalKey>,
+}
+
+impl PendingCheckpoint {
+    /// Replaces the checkpoint on disk. Call it once: a failed sync is never retried.
+    pub(crate) fn run(&self) -> io::Result<()> {
+        self.checkpoint.write(self.context.environment.as_ref(), &self.context.dir, self.key)
+    }
+
+    /// Returns the first index that the checkpoint does not cover.
+    pub(crate) fn durable_end(&self) -> RaftIndex {
+        self.checkpoint.durable_end
+    }
+}
+
+/// A prepared write-out: a piece of the active segment to flush ahead of a sync. It can run on another thread while the
+/// writer continues to append.
+#[derive(Debug)]
+pub(crate) struct PendingWriteOut {
+    file: Arc<dyn StorageFile>,
+    range: Range<u64>,
+}
+
+impl PendingWriteOut {
+    /// Waits until the piece is on the disk. Call it once: a failure is never retried.
+    ///
+    /// # Errors
+    /// The write-out failed. Pass the error to [`LogWriter::finish_write_out`].
+    pub(crate) fn run(&self) -> io::Result<()> {
+        self.file.write_out(self.range.clone())
+    }
+}
+
+/// How a log uses the append journal.
+#[derive(Debug)]
+pub(crate) struct JournalUse {
+    /// `None` if the log was opened without the journal.
+    pub(crate) journal: Option<AppendJournal>,
+    /// The key in the checkpoint that is on disk.
+    pub(crate) key: Option<JournalKey>,
+    /// Whether an earlier writer chose the key. Its records may describe a tail that recovery has truncated, so the
+    /// key is replaced before the log changes.
+    pub(crate) is_inherited: bool,
+    /// Every entry below this index is durable in the segments, or in the journal under this key.
+    pub(crate) journaled_end: RaftIndex,
+}
+
+impl JournalUse {
+    pub(crate) fn new(journal: Option<AppendJournal>) -> Self {
+        Self { journal, key: None, is_inherited: false, journaled_end: RaftIndex::ZERO }
+    }
+
+    /// Returns the key for a checkpoint that voids all earlier records of the log.
+    pub(crate) fn new_key(&self) -> Option<JournalKey> {
+        self.journal.as_ref()?.new_key()
     }
 }
 
@@ -361,6 +430,173 @@ impl LogWriter {
     }
 }
 
+// Checkpoints, which record up to where a log is durable (its durable end).
+impl LogWriter {
+    /// Records the durable end in the checkpoint. Recovery uses it to tell damage to durable entries from a torn tail.
+    ///
+    /// # Errors
+    /// The checkpoint could not be written: the log is poisoned.
+    pub fn write_checkpoint(&mut self) -> Result<(), WriteError> {
+        self.usable()?;
+        if self.checkpoint.durable_end == self.durable_end {
+            return Ok(());
+        }
+        self.replace_checkpoint(Checkpoint { durable_end: self.durable_end, ..self.checkpoint })
+    }
+
+    /// Prepares a checkpoint of the durable end, which another thread can write. Returns `None` if the durable end has
+    /// not advanced, if the log is poisoned, or if it must be claimed first.
+    ///
+    /// Until it calls [`LogWriter::finish_checkpoint`], the caller may only sync, and append without rolling. Any other
+    /// operation may write a checkpoint of its own, which would race with this one.
+    pub(crate) fn begin_checkpoint(&self) -> Option<PendingCheckpoint> {
+        let is_new = self.checkpoint.durable_end < self.durable_end;
+        if self.poisoned || !is_new || self.is_unclaimed() {
+            return None;
+        }
+        let checkpoint = Checkpoint { durable_end: self.durable_end, ..self.checkpoint };
+        let key = self.journal_use.key.or_else(|| self.journal_use.new_key());
+        Some(PendingCheckpoint { context: Arc::clone(&self.context), checkpoint, key })
+    }
+
+    /// Applies the outcome of a checkpoint.
+    ///
+    /// # Errors
+    /// The checkpoint or an earlier write or sync failed: the log is poisoned.
+    pub(crate) fn finish_checkpoint(
+        &mut self,
+        pending: &PendingCheckpoint,
+        outcome: io::Result<()>,
+    ) -> Result<(), WriteError> {
+        self.poison_unless_passing(outcome)?;
+        self.checkpoint = pending.checkpoint;
+        let earlier = std::mem::replace(&mut self.journal_use.key, pending.key);
+        assert!(earlier.is_none() || earlier == pending.key, "a checkpoint in the background voids no records");
+        self.usable()
+    }
+}
+
+// Write-out: flushes appended data to the disk early, in small pieces, so that a later sync has little to do.
+impl LogWriter {
+    /// Returns the number of bytes in the active segment for which no sync or write-out has started.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        self.active.tail.position_bytes.saturating_sub(self.active.written_out_bytes)
+    }
+
+    /// Prepares to write the next `bytes` unflushed bytes of the active segment to the disk. Returns `None` if there
+    /// are fewer.
+    pub(crate) fn begin_write_out(&mut self, bytes: u64) -> Option<PendingWriteOut> {
+        if self.poisoned || self.unflushed_bytes() < bytes {
+            return None;
+        }
+        let start = self.active.written_out_bytes;
+        self.active.written_out_bytes = start + bytes;
+        Some(PendingWriteOut { file: Arc::clone(&self.active.file), range: start..start + bytes })
+    }
+
+    /// Applies the outcome of a write-out. The durable end does not advance, because only a sync makes entries durable.
+    ///
+    /// # Errors
+    /// The write-out or an earlier write or sync failed: the log is poisoned.
+    pub(crate) fn finish_write_out(&mut self, outcome: io::Result<()>) -> Result<(), WriteError> {
+        self.poison_on_error(outcome)?;
+        self.usable()
+    }
+}
+
+// A log's part in the append journal: its key, and the entries that are durable only there.
+impl LogWriter {
+    /// Returns the first index that may not survive a power loss. Unlike [`LogWriter::durable_end`], it counts the
+    /// entries in the append journal.
+    pub(crate) fn safe_end(&self) -> RaftIndex {
+        self.durable_end.max(self.journal_use.journaled_end)
+    }
+
+    /// Returns whether the log no longer needs its records with this key and entries below `end_index`.
+    pub(crate) fn is_independent_of(&self, key: JournalKey, end_index: RaftIndex) -> bool {
+        self.journal_use.key != Some(key) || self.durable_end >= end_index
+    }
+
+    /// Returns the log's key, if the journal may take its new frames.
+    fn usable_key(&self) -> Option<JournalKey> {
+        self.journal_use.key.filter(|_| !self.journal_use.is_inherited && self.unflushed_bytes() < UNSYNCED_BYTES_MAX)
+    }
+
+    /// Returns the size of the frames that the next group commit could copy to the journal; `None` if it must sync the
+    /// segment.
+    pub(crate) fn journal_bytes(&self) -> Option<u64> {
+        self.usable_key().map(|_| self.active.tail.position_bytes - self.active.covered.position_bytes)
+    }
+
+    /// Prepares the log's part of a group commit. If `may_journal`, and the log can use the journal, also returns the
+    /// frames since the last call. The caller must make them durable, by the journal or by the sync.
+    pub(crate) fn begin_group_sync(&mut self, may_journal: bool) -> (PendingSync, Option<SegmentRange>) {
+        let end = self.active.tail.mark();
+        let start = std::mem::replace(&mut self.active.covered, end);
+        let Some(key) = self.usable_key().filter(|_| may_journal) else { return (self.begin_sync(), None) };
+        let range = SegmentRange {
+            file: Arc::clone(&self.active.file),
+            identity: self.identity(),
+            key,
+            base_index: self.active_name().base_index,
+            end_index: self.end_index(),
+            start,
+            end,
+        };
+        (self.pending_sync(), Some(range))
+    }
+
+    /// Notes that the journal has made the entries of `pending` durable.
+    ///
+    /// # Errors
+    /// An earlier write or sync failed, so earlier entries may be missing.
+    pub(crate) fn finish_journaled(&mut self, pending: &PendingSync) -> Result<(), WriteError> {
+        self.usable()?;
+        self.journal_use.journaled_end = pending.end_index;
+        Ok(())
+    }
+
+    /// Replaces the checkpoint and its key, which voids the log's records. The segments must have all entries that the
+    /// log is to keep.
+    fn replace_checkpoint_and_key(
+        &mut self,
+        checkpoint: Checkpoint,
+        key: Option<JournalKey>,
+    ) -> Result<(), WriteError> {
+        self.store_checkpoint(checkpoint, key)?;
+        self.journal_use.key = key;
+        self.journal_use.is_inherited = false;
+        self.journal_use.journaled_end = RaftIndex::ZERO;
+        Ok(())
+    }
+}
+
+// Eviction: the writer drops synced pages from the page cache if its log has no readers, as on most followers.
+//
+// The page cache then holds what consumers read, and the next writes reuse these pages, which is far cheaper than to
+// fill fresh ones. Direct I/O would save a little more, but the writing thread would wait for the disk.
+impl LogWriter {
+    /// Evicts pages of the active segment, which is synced up to `synced_bytes`.
+    fn evict(&mut self, synced_bytes: u64) {
+        let end = (synced_bytes.min(self.active.tail.position_bytes) / EVICTION_STEP_BYTES).saturating_sub(1)
+            * EVICTION_STEP_BYTES;
+        let start = std::mem::replace(&mut self.active.evicted_bytes, end);
+        if start < end && !self.shared.expects_reads.load(Ordering::Relaxed) {
+            self.active.file.evict(start..end);
+        }
+    }
+}
+
+impl Drop for LogWriter {
+    fn drop(&mut self) {
+        if let Some(journal) = &self.journal_use.journal
+            && self.journal_use.journaled_end > self.durable_end
+        {
+            journal.strand(self.identity());
+        }
+    }
+}
+
 impl ActiveSegment {
     /// Creates the state for appending to a segment. Its existing frames are treated as already flushed to the disk.
     pub(crate) fn new(
@@ -413,5 +649,41 @@ fn view_of(segments: &[Arc<Segment>], active: &ActiveSegment, checkpoint: &Check
         compacted_to: checkpoint.compacted_to,
         end: active.end(),
         truncations,
+    }
+}
+
+#[cfg(test)]
+#[cfg(all(target_os = "linux", not(tidelog_portable)))]
+mod tests {
+    use std::sync::Arc;
+
+    use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
+    use tidelog_proto::ids::Offset;
+
+    use super::*;
+    use crate::environment::RealEnvironment;
+    use crate::sample_log::{IDENTITY, commit, entry};
+    use crate::{Log, LogConfig};
+
+    #[test]
+    fn only_a_log_without_readers_leaves_the_page_cache() {
+        const TMPFS_MAGIC: i64 = 0x0102_1994;
+        for expects_reads in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut log =
+                Log::open(Arc::new(RealEnvironment::new()), dir.path(), IDENTITY, LogConfig::default()).unwrap();
+            log.reader.expect_reads(expects_reads);
+            let value = vec![7; 512 * 1024];
+            for _ in 0..12 {
+                let records = [NewRecord { value: Some(&value), ..NewRecord::default() }];
+                log.writer.append(&[entry(&log, 0, BatchBuilder::new(Compression::None), &records)]).unwrap();
+                commit(&mut log).unwrap();
+            }
+            let mapping = log.writer.active.file.map(3 * EVICTION_STEP_BYTES).unwrap();
+            let has_no_disk = rustix::fs::statfs(dir.path()).unwrap().f_type == TMPFS_MAGIC;
+            assert_eq!(mapping.is_in_memory(0..2 * EVICTION_STEP_BYTES), expects_reads || has_no_disk);
+            assert!(mapping.is_in_memory(2 * EVICTION_STEP_BYTES..3 * EVICTION_STEP_BYTES));
+            assert_eq!(log.reader.read(Offset::new(0), Offset::new(12), u64::MAX).unwrap().batches.len(), 12);
+        }
     }
 }
