@@ -92,6 +92,6 @@ pub use repair::log_export::{LogPart, LogSource};
 pub use repair::scrub::{ScrubError, ScrubStep, Scrubbed, Scrubber};
 pub use repair::segment_import::{ImportGuard, SegmentImport};
 pub use repair::{Repair, RepairError, RepairedSegment};
-pub use retention::append_times::ActiveSegment;
+pub use retention::ActiveSegment;
 pub use small_file::{SmallFileError, SmallFileFault};
 pub use writer::{AppendError, Appended, LogWriter, PendingSync, WriteError};

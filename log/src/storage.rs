@@ -32,7 +32,7 @@
 //! | `group_commit` | schedules writes and completions, and prepares jobs for the disk |
 //! | `group_commit/away`, `housekeeper` | run work that syncs beside the group commits, for the topics in turn |
 //! | `group_commit/parallel` | shares a backlog of appends among several threads |
-//! | `group_commit/rounds`, `group_commit/generations` | choose between a log's segment and the journal |
+//! | `group_commit/generations` | tracks the room in the journal, and the segments that depend on it |
 //! | `owned_log` | the state of one log: its writer and waiting appends |
 //! | `sync_job` | selects the next job for the disk and runs it |
 //! | `storage_task`, `shared` | the loop of the three threads, and their shared state |
