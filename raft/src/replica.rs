@@ -1,20 +1,17 @@
-//! Opens and closes a replica of any kind of Raft group, and proposes entries.
+//! A replica of any kind of Raft group: opens and closes it, proposes entries, and deletes its oldest segments.
 
 mod error;
 pub(crate) mod health;
 pub(crate) mod leadership_transfer;
 pub(crate) mod reconfiguration;
-pub(crate) mod release;
 pub(crate) mod repair;
-mod sole_copy;
-mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -26,11 +23,12 @@ use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy, StepDownPolicy};
 use parking_lot::Mutex;
 use tidelog_log::environment::Environment;
 use tidelog_log::storage::{Durability, LogHandle, Request};
-use tidelog_log::{LogIdentity, LogReader};
+use tidelog_log::{LogIdentity, LogReader, LogWriter};
 use tidelog_proto::ids::RaftIndex;
 use tidelog_state::ReplicaId;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 pub use self::error::OpenGroupError;
 use crate::consensus::apply_result::Applied;
@@ -38,11 +36,11 @@ use crate::consensus::entry::Proposal;
 use crate::consensus::entry_cache::TailBudget;
 use crate::consensus::log_store::LogStore;
 use crate::consensus::log_store::truncated::TruncatedRecords;
-use crate::consensus::progress::Progress;
+use crate::consensus::progress::{Progress, STALL_MAX, end_of};
 use crate::consensus::repair_state::Health;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::responder::WriteResponder;
-use crate::consensus::storage_requests::end_log;
+use crate::consensus::storage_requests::{end_log, with_writer};
 use crate::consensus::type_config::{LogId, StoredMembership, TypeConfig};
 use crate::election::failure_detector;
 use crate::election::leader_lease::{ELECTION_TIMEOUT_MS, Lease};
@@ -54,7 +52,7 @@ use crate::replicated_log::{Leadership, ProduceError};
 use crate::snapshot::files::{StateFiles, state_dir};
 use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::kind::{Machine, MachineKind};
-use crate::state_machine::{ChosenSnapshot, GroupState, RaftHandle};
+use crate::state_machine::{ChosenSnapshot, GroupState, RaftHandle, advance_snapshot};
 use crate::tasks::blocking;
 
 /// Everything needed to open a replica.
@@ -131,8 +129,8 @@ pub(crate) struct Replica {
     pub(crate) progress: Arc<Progress>,
     pub(crate) peers: Peers,
     pub(crate) recent_ends: Mutex<RecentEnds>,
-    follower_ends: Mutex<BTreeMap<ReplicaId, release::FollowerEnd>>,
-    verified: Mutex<Option<sole_copy::Verified>>,
+    follower_ends: Mutex<BTreeMap<ReplicaId, FollowerEnd>>,
+    verified: Mutex<Option<reconfiguration::Verified>>,
     /// The subscribers to notify before the next planned leadership transfer.
     pub(crate) before_transfer: Mutex<Vec<oneshot::Sender<leadership_transfer::TransferDelay>>>,
     files: StateFiles,
@@ -197,6 +195,13 @@ pub(crate) enum Release {
     BelowLogStart,
     /// Deletes the segments whose entries are applied and covered by a snapshot on disk.
     Applied,
+}
+
+/// How far a follower's log has matched when the leader last looked, and since when it has lagged there.
+#[derive(Debug)]
+struct FollowerEnd {
+    end: u64,
+    since: Instant,
 }
 
 impl Replica {
@@ -345,6 +350,140 @@ impl Replica {
     pub(crate) fn accepting(&self) -> Result<Leadership, ProduceError> {
         let leadership = self.serving()?;
         if self.log.stalls.is_stalled() { Err(self.log.stalls.refusal()) } else { Ok(leadership) }
+    }
+}
+
+// Deletes the oldest segments of a replica, once an intact snapshot covers them.
+impl Replica {
+    /// Deletes the segments that `release` selects, if a snapshot covers them. Keeps entries from index `held` on.
+    ///
+    /// # Errors
+    /// The snapshots are unreadable, or the group has stopped.
+    pub(crate) async fn release_segments(&self, release: Release, held: Option<RaftIndex>) -> io::Result<()> {
+        let reader = &self.log.reader;
+        let log_start_offset = reader.log_start_offset();
+        let raft_start = reader.raft_start();
+        let segments = reader.segments();
+        let needed = self.needed_by_others().filter(|_| release == Release::Applied).into_iter().chain(held).min();
+        let files = self.files.clone();
+        let truncated = self.truncated.clone();
+        let purged = raft_start.get().checked_sub(1).map(RaftIndex::new);
+        let written = blocking(move || {
+            truncated.remove_below(log_start_offset)?;
+            // Remove only the snapshots before the last purged entry. The snapshot at that entry is needed until the
+            // next purge is durable in the journal.
+            purged.map_or(Ok(()), |purged| files.remove_below(purged))?;
+            files.list()
+        });
+        let written = written.await??;
+        let ends = segments
+            .iter()
+            .filter_map(|segment| segment.summary)
+            .take_while(|summary| release == Release::Applied || summary.end_offset <= log_start_offset)
+            .map(|summary| summary.end_index)
+            .filter(|end| *end > raft_start && needed.is_none_or(|needed| *end <= needed))
+            .filter_map(|end| end.get().checked_sub(1).map(RaftIndex::new));
+        // Deleted records do not wait for the snapshot at a segment's end, which a full disk may have prevented.
+        let is_due = |last: &RaftIndex| release == Release::BelowLogStart && *last < reader.committed_end();
+        let Some(last) = ends.filter(|last| written.binary_search(last).is_ok() || is_due(last)).last() else {
+            return Ok(());
+        };
+        let Some(covering) = self.snapshot_covering(last).await? else { return Ok(()) };
+        advance_snapshot(&self.chosen_snapshot, covering);
+        let trigger = self.raft.trigger();
+        trigger.snapshot().await.map_err(io::Error::other)?;
+        let is_reached = |snapshot: &Option<LogId>| snapshot.is_some_and(|snapshot| snapshot.index() >= last.get());
+        let mut snapshot = self.raft.watch_snapshot_progress();
+        if snapshot.wait_until(is_reached).await.is_err() {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        self.log.released_end.store(last.get() + 1, Ordering::Relaxed);
+        trigger.purge_log(last.get()).await.map_err(io::Error::other)
+    }
+
+    /// Returns the first intact snapshot that covers entry `last`. Writes a new one if there is none.
+    async fn snapshot_covering(&self, last: RaftIndex) -> io::Result<Option<RaftIndex>> {
+        let last = self.chosen_snapshot.lock().map_or(last, |chosen| chosen.max(last));
+        let find = || {
+            let files = self.files.clone();
+            let committed_end = self.log.reader.committed_end();
+            blocking(move || files.first_intact(last..committed_end))
+        };
+        let mut found = find().await??;
+        if found.is_none() {
+            self.raft.with_state_machine(|state| state.write().boxed()).await.map_err(io::Error::other)??;
+            found = find().await??;
+        }
+        if found > Some(last) {
+            // After a power loss, a snapshot counts only if the log has its last entry.
+            with_writer(&self.log.handle, LogWriter::sync).await?;
+        }
+        Ok(found)
+    }
+
+    /// On the leader, returns the first entry that a live follower still lacks. If the leader deleted that entry, the
+    /// follower would have to copy the whole log. A follower that makes no progress, for whatever reason, must not fill
+    /// this disk too.
+    fn needed_by_others(&self) -> Option<RaftIndex> {
+        let heard = self.peers.liveness().heard();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let followers = metrics.replication.iter().flatten();
+        let live = followers.filter(|(id, _)| **id != self.id && heard.is_up(id.broker()));
+        // A follower that copies segments acknowledges nothing meanwhile, and then needs all entries after them.
+        let is_copied = self.log.copied_at.lock().is_some_and(|at| at.elapsed() < STALL_MAX);
+
+        let mut known = self.follower_ends.lock();
+        let before = std::mem::take(&mut *known);
+        let mut needed = None;
+        for (id, matched) in live {
+            let end = end_of(*matched);
+            let lags = self.progress.lags(*matched);
+            let stalled = before.get(id).filter(|last| lags && last.end == end && !is_copied);
+            let since = stalled.map_or_else(Instant::now, |last| last.since);
+            known.insert(*id, FollowerEnd { end, since });
+            if since.elapsed() < STALL_MAX && !(lags && heard.is_full(id.broker())) {
+                needed = needed.into_iter().chain([RaftIndex::new(end)]).min();
+            }
+        }
+        needed
+    }
+}
+
+// Saves the uncommitted tail of a replica that was moved away before a new leader could truncate it.
+impl Replica {
+    /// Saves the records that `replicas` lack, as a truncation does. Returns `false`, and saves nothing, unless they
+    /// confirm all that this closed replica knows to be committed.
+    pub(crate) async fn save_uncommitted_tail(&self, replicas: &[ReplicaId]) -> io::Result<bool> {
+        let Some(from) = self.first_unconfirmed(replicas).await else { return Ok(false) };
+        let truncated = self.truncated.clone();
+        let reader = self.log.reader.clone();
+        let saved = blocking(move || {
+            let frames = reader.read_entries(from, from.next(), u64::MAX).map_err(io::Error::other)?;
+            truncated.save(&reader, frames.first().ok_or(io::ErrorKind::UnexpectedEof)?)
+        });
+        saved.await??;
+        Ok(true)
+    }
+
+    /// Searches the uncommitted entries for the first that `replicas` do not confirm. They have denied the last.
+    async fn first_unconfirmed(&self, replicas: &[ReplicaId]) -> Option<RaftIndex> {
+        let committed = self.log.history.committed()?;
+        if !self.peers.have_committed(replicas, &self.log, committed).await? {
+            return None;
+        }
+        let terms = self.log.history.terms_from(Some(committed));
+        let mut confirmed = committed.index();
+        let mut denied = self.log.reader.end_index().get().checked_sub(1).filter(|last| *last > confirmed)?;
+        while confirmed + 1 < denied {
+            let middle = confirmed.midpoint(denied);
+            if self.peers.have_committed(replicas, &self.log, terms.entry_at(middle)?).await? {
+                confirmed = middle;
+            } else {
+                denied = middle;
+            }
+        }
+        Some(RaftIndex::new(denied))
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -12,17 +13,21 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::ClientWriteResult;
 use tidelog_log::storage::{Durability, Request};
-use tidelog_log::{LogConfig, LogIdentity, LogReader, ReadBatches, ReadError, ReadPlace};
+use tidelog_log::{LogConfig, LogIdentity, LogReader, LogWriter, ReadBatches, ReadError, ReadPlace};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::group::TransactionalId;
-use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset};
+use tidelog_proto::ids::{BrokerId, LeaderEpoch, Offset, ProducerId, RaftIndex, RaftTerm};
 use tidelog_state::ReplicaId;
 use tidelog_state::coordinator::CoordinatorState;
-use tidelog_state::tier::TierState;
-use tidelog_state::transactions::{Begin, ProducerIdAndEpoch};
-use tokio::sync::{mpsc, watch};
+use tidelog_state::queues::{PartitionQueues, QueueChange};
+use tidelog_state::tier::{Manifest, TierEntry, TierState};
+use tidelog_state::transactions::{
+    AbortedRanges, Begin, End, Ledger, LedgerEntry, ProducerIdAndEpoch, TransactionError,
+};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
+use crate::consensus::apply_result::Outcome;
 use crate::consensus::entry::Proposal;
 use crate::consensus::repair_state::Health;
 use crate::consensus::replica_log::ReplicaLog;
@@ -32,10 +37,11 @@ use crate::consensus::type_config::TypeConfig;
 use crate::election::leader_lease::Lease;
 use crate::partition::coordinator::Coordinator;
 use crate::peers::Peers;
+use crate::producers::Producer;
 use crate::replica::health::GroupHealth;
-use crate::replica::leadership_transfer::TransferError;
+use crate::replica::leadership_transfer::{TransferDelay, TransferError};
 use crate::replica::reconfiguration::{MembershipChangeError, Reconfiguration};
-use crate::replica::{OpenGroupError, Replica, ReplicaParts};
+use crate::replica::{OpenGroupError, Release, Replica, ReplicaParts, applied};
 use crate::replicated_log::batch_observer::BatchObserver;
 use crate::replicated_log::{AppendCondition, DamagedRecords, Leadership, Pending, ProduceError, ReplicatedLog};
 use crate::snapshot::format::{DataContent, StateContent};
@@ -47,13 +53,8 @@ use crate::state_machine::kind::Machine;
 
 mod append;
 mod clean_up;
-mod copy;
-mod delivery_state;
-mod tier;
-mod transactions;
 
 pub use clean_up::{CleanUpError, Removed};
-pub use delivery_state::Hold;
 
 /// Maximum number of batches that have passed the sequence check but are not yet proposed to Raft. A longer queue
 /// allows larger appends, but also lets more batches fail at once. The callers limit the total bytes.
@@ -88,6 +89,16 @@ pub struct Group {
 struct Proposed {
     proposal: Proposal,
     answer: WriteResponder<ClientWriteResult<TypeConfig>>,
+}
+
+/// The part of a log that queues still need. Retention and compaction must keep it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Hold {
+    /// The first record that retention must keep.
+    pub offset: Option<Offset>,
+    /// The first Raft entry that must stay readable, because it holds a failure reason or a result that a queue refers
+    /// to.
+    pub index: Option<RaftIndex>,
 }
 
 impl Group {
@@ -289,6 +300,232 @@ impl Group {
             Ok(if is_complete { members } else { Reconfiguration::InProgress })
         }
         .boxed()
+    }
+}
+
+// Reads and changes the delivery state of the partition's queues.
+impl Group {
+    /// Subscribes to the next planned leadership transfer. The receiver gets a [`TransferDelay`] guard beforehand, and
+    /// the transfer waits up to one second for the guard to be dropped.
+    pub fn next_transfer(&self) -> oneshot::Receiver<TransferDelay> {
+        let (sender, receiver) = oneshot::channel();
+        let mut subscribers = self.replica.before_transfer.lock();
+        subscribers.retain(|subscriber| !subscriber.is_closed());
+        subscribers.push(sender);
+        receiver
+    }
+
+    /// Reads the delivery state of the partition's queues. Blocks the state machine, so `look` must be short.
+    pub fn look_at_queues<T>(&self, look: impl FnOnce(&PartitionQueues) -> T) -> T {
+        look(&self.partition.queues())
+    }
+
+    /// Commits a change to the delivery state of a queue, and waits until it is applied. Returns the index of its
+    /// entry. If the future is dropped, the change may still be applied. Waits for space on a full disk.
+    ///
+    /// # Errors
+    /// Fails unless this replica still leads in `epoch`, the leader epoch in which the caller decided on the change.
+    /// Also fails if the outcome is unknown.
+    pub fn change_queue(
+        &self,
+        change: &QueueChange,
+        epoch: LeaderEpoch,
+    ) -> BoxFuture<'_, Result<RaftIndex, ProduceError>> {
+        // Validate the change before proposing it: a committed change that cannot be decoded would stop the partition.
+        let is_valid = change.is_valid();
+        let proposal = Proposal::QueueChange(change.encode(), RaftTerm::new(epoch.get().into()));
+        async move {
+            if !is_valid {
+                return Err(ProduceError::Stopped);
+            }
+            self.check_records()?;
+            let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
+            self.replica.serving()?;
+            let (sender, outcome) = oneshot::channel();
+            let leadership = self.replica.leadership.clone();
+            // The responder ignores a failed send, which only means that the caller has stopped waiting.
+            let answer = WriteResponder::new(move |outcome| {
+                let changed = applied(outcome, &leadership).and_then(|applied| match applied.outcome {
+                    Outcome::QueueChanged => Ok(applied.index),
+                    // The change had no effect: the term changed before the append, or the change was based on another
+                    // version of the queue's state.
+                    _ => Err(ProduceError::Behind),
+                });
+                drop(sender.send(changed));
+            });
+            permit.send(Proposed { proposal, answer });
+            outcome.await.unwrap_or(Err(ProduceError::Stopped))
+        }
+        .boxed()
+    }
+}
+
+// Begins and ends the transactions of a partition, and reads their committed records.
+impl Group {
+    /// Reads the transactions of the partition: those of its records, or of its staged offsets. Blocks the state
+    /// machine, so `look` must be short.
+    pub fn look_at_ledger<T>(&self, look: impl FnOnce(&Ledger) -> T) -> T {
+        match &self.coordinator {
+            Some(coordinator) => coordinator.look(|state| look(state.ledger())),
+            None => look(&self.partition.ledger()),
+        }
+    }
+
+    /// Lists the idempotent and transactional producers, starting with the least recently active.
+    #[must_use]
+    pub fn producers(&self) -> Vec<(ProducerId, Producer)> {
+        self.partition.sequencer().committed().iter().map(|(id, producer)| (id, producer.clone())).collect()
+    }
+
+    /// See [`ReplicatedLog::begin_transaction`](crate::ReplicatedLog::begin_transaction).
+    fn propose_begin(&self, begin: Begin) -> BoxFuture<'_, Result<(), ProduceError>> {
+        async move {
+            self.replica.accepting()?;
+            self.check_aborted_count()?;
+            self.propose_to_ledger(&LedgerEntry::Begin(begin)).await
+        }
+        .boxed()
+    }
+
+    /// Only the leader checks this limit, because replicas drop their ranges at different times.
+    fn check_aborted_count(&self) -> Result<(), ProduceError> {
+        if self.partition.ledger().aborted.count() < AbortedRanges::MAX {
+            return Ok(());
+        }
+        let limit = TransactionError::Limit { name: "aborted_transactions_max", max: AbortedRanges::MAX };
+        Err(ProduceError::Transaction(limit))
+    }
+
+    /// Closes a transaction, and waits until readers see that. Idempotent. Waits for space on a full disk, because
+    /// retention frees none behind an open transaction.
+    ///
+    /// # Errors
+    /// The entry is not known to be committed.
+    pub fn end_transaction(&self, end: End) -> BoxFuture<'_, Result<(), ProduceError>> {
+        async move { self.propose_to_ledger(&LedgerEntry::End(end)).await }.boxed()
+    }
+
+    async fn propose_to_ledger(&self, entry: &LedgerEntry) -> Result<(), ProduceError> {
+        self.check_records()?;
+        let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
+        self.replica.serving()?;
+        let ((sender, outcome), leadership) = (oneshot::channel(), self.replica.leadership.clone());
+        let answer = WriteResponder::new(move |outcome| drop(sender.send(applied(outcome, &leadership))));
+        permit.send(Proposed { proposal: Proposal::Transaction(entry.encode()), answer });
+        match outcome.await.map_err(|_| ProduceError::Stopped)??.outcome {
+            Outcome::Transaction(result) => result.map_err(ProduceError::Transaction),
+            _ => Err(ProduceError::Stopped),
+        }
+    }
+
+    /// See [`ReplicatedLog::read_committed`](crate::ReplicatedLog::read_committed).
+    fn read_stable(
+        &self,
+        place: &mut ReadPlace,
+        limit: Offset,
+        max_bytes: u64,
+    ) -> Result<(ReadBatches, bool), ReadError> {
+        let limit = limit.min(*self.partition.last_stable_offset.borrow());
+        self.without_aborted(place, |place| self.replica.log.reader.read_on(place, limit, max_bytes))
+    }
+
+    /// Removes the aborted batches from a read. Repeats the read if ranges were dropped meanwhile.
+    pub(crate) fn without_aborted(
+        &self,
+        place: &mut ReadPlace,
+        read_on: impl Fn(&mut ReadPlace) -> Result<ReadBatches, ReadError>,
+    ) -> Result<(ReadBatches, bool), ReadError> {
+        let from = place.offset();
+        loop {
+            let drops = self.partition.range_drops.load(Ordering::Acquire);
+            let mut read = read_on(place)?;
+            if !read.batches.iter().any(|batch| batch.header().is_transactional()) {
+                return Ok((read, false));
+            }
+            let ledger = self.partition.ledger();
+            if self.partition.range_drops.load(Ordering::Acquire) == drops {
+                let count = read.batches.len();
+                read.batches.retain(|batch| !ledger.aborted.has_batch(&batch.header()));
+                let has_skipped = read.batches.len() < count;
+                return Ok((read, has_skipped));
+            }
+            *place = ReadPlace::at(from);
+        }
+    }
+}
+
+// Reads and changes the list of a partition's objects, and frees the segments that they hold.
+impl Group {
+    /// Tells the replica that its topic may have objects. A new replica learns of them only as it catches up, and must
+    /// not take the start of its own log for that of the partition until then.
+    pub fn expect_objects(&self) {
+        self.partition.expect_objects();
+    }
+
+    /// Returns the list of objects, as of the last applied entry.
+    #[must_use]
+    pub fn tier_state(&self) -> Arc<TierState> {
+        self.partition.tier_state()
+    }
+
+    /// Commits an entry, and waits until it is applied. Returns whether it fitted the state. The cluster must have
+    /// version 4. If the future is dropped, the entry may still be applied, but not after a later one.
+    ///
+    /// # Errors
+    /// This replica no longer leads in `epoch`, or the outcome is unknown.
+    pub fn change_tier(&self, entry: &TierEntry, epoch: LeaderEpoch) -> BoxFuture<'_, Result<bool, ProduceError>> {
+        let proposal = Proposal::Tier(entry.encode(), RaftTerm::new(epoch.get().into()));
+        async move {
+            match self.replica.propose(proposal).await?.outcome {
+                Outcome::Tier { is_applied } => Ok(is_applied),
+                _ => Err(ProduceError::NotLeader(*self.replica.leadership.borrow())),
+            }
+        }
+        .boxed()
+    }
+
+    /// Seals the active segment on every replica.
+    ///
+    /// # Errors
+    /// The entry is not known to be committed.
+    pub fn seal_segment(&self) -> BoxFuture<'_, Result<(), ProduceError>> {
+        self.seal().boxed()
+    }
+
+    /// Returns the manifest of the current state, once that state survives a power loss.
+    ///
+    /// # Errors
+    /// The log could not be synced.
+    pub fn manifest(&self, epoch: LeaderEpoch, saved_ms: i64) -> BoxFuture<'_, io::Result<Manifest>> {
+        async move {
+            let state = TierState::clone(&self.tier_state());
+            let queues = self.partition.queues().clone();
+            let queues = queues.for_restore(state.covered_end());
+            with_writer(&self.replica.log.handle, LogWriter::sync).await?;
+            let end_index = self.replica.log.reader.end_index();
+            let high_watermark = *self.partition.high_watermark.borrow();
+            Ok(Manifest { state, epoch, end_index, high_watermark, saved_ms, queues })
+        }
+        .boxed()
+    }
+
+    /// Deletes this replica's segments below the local start, if the store has records that the replica lacks.
+    ///
+    /// # Errors
+    /// The group has stopped, or a file operation failed.
+    pub fn release_uploaded(&self) -> BoxFuture<'_, Result<(), CleanUpError>> {
+        self.release(Release::BelowLogStart, Hold { offset: None, index: Some(RaftIndex::ZERO) }).boxed()
+    }
+
+    /// Returns the first entry that the replica must keep. Queues read uploaded entries from the store, so their hold
+    /// on `wanted` yields to the uploaded end. That end keeps segments without records, which no offset protects.
+    fn held_index(&self, wanted: Option<RaftIndex>) -> Option<RaftIndex> {
+        let local_start = self.replica.log.reader.log_start_offset();
+        let Some(tier) = self.partition.tier().filter(|tier| !tier.is_copy && tier.log_start < local_start) else {
+            return wanted;
+        };
+        // A follower without space takes the leader's local start before it has the entries that add the objects.
+        (local_start <= tier.uploaded.offset).then_some(tier.uploaded.index)
     }
 }
 
