@@ -5,25 +5,24 @@ mod ballast;
 mod clean_up_tests;
 mod error;
 mod fork;
-mod lone_cluster;
-mod lost_time;
 mod old_replicas;
 mod salvage;
 mod seed;
-mod superseded_metadata;
-mod truncated;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tidelog_log::append_journal::AppendJournal;
 use tidelog_log::data_dir::DataDir;
-use tidelog_log::environment::{Environment, run_paced};
+use tidelog_log::environment::{Environment, OpenMode, open_if_there, run_paced};
+use tidelog_log::small_file;
+use tidelog_log::small_file::{SmallFileError, SmallFileKind};
 use tidelog_log::storage::{Durability, LogHandle, Request, Storage, StorageConfig, StorageMetrics};
 use tidelog_log::{Log, LogConfig, LogIdentity};
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId};
@@ -31,13 +30,14 @@ use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 use tidelog_state::metadata::{Address, BootId, ClusterId};
 use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::time::timeout;
 
 pub use self::ballast::adjust_ballast;
 pub use self::error::HostError;
 pub use self::fork::fork_directory;
-pub use self::lone_cluster::{advertised_address, lone_founder};
 pub use self::old_replicas::OldReplica;
 pub use self::salvage::{Survey, discard_votes, survey};
+use crate::clock::{ClusterClock, LostTime};
 use crate::consensus::entry_cache::TailBudget;
 use crate::consensus::storage_requests::end_log;
 use crate::directory::fork::Fork;
@@ -56,6 +56,14 @@ use crate::tasks::blocking;
 
 /// Segment size of the metadata log. Each segment roll writes a snapshot, so a restart replays at most one segment.
 const METADATA_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
+
+/// How long to wait for a lone broker to become the leader of its metadata group.
+const LEAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+const LOST_TIME_FILE: &str = "lost-time";
+
+/// Release 0.4.0 wrote this file while it doubted a jump of the time.
+const JUMP_FILE: &str = "clock-jump";
 
 /// Configuration of a [`Host`].
 #[derive(Clone, Debug)]
@@ -159,7 +167,7 @@ impl Host {
         let pace = Pace::new(config.reassignment_rate_bytes);
         let peers = Peers::new(me, config.address, addresses, config.connector, pace, marks);
         if !is_new {
-            lost_time::recall_lost_time(environment.as_ref(), path, peers.clock()).map_err(io_error)?;
+            recall_lost_time(environment.as_ref(), path, peers.clock()).map_err(io_error)?;
         }
         Ok(Self {
             environment,
@@ -427,6 +435,72 @@ impl Host {
     }
 }
 
+// A broker that is started without its peers creates a cluster of its own. It can discard that cluster as long as the
+// cluster is empty.
+impl Host {
+    /// Deletes the cluster that this broker created, provided that the cluster has no other broker, and was never
+    /// used. No replica may be open during the call.
+    ///
+    /// Returns `true` if the cluster was deleted. The data directory is then uninitialized again and must be reopened.
+    ///
+    /// # Errors
+    /// Fails if the metadata cannot be read or a file cannot be removed.
+    pub fn leave_empty_cluster(&self) -> BoxFuture<'_, Result<bool, HostError>> {
+        async move {
+            let metadata = self.open_metadata().await?;
+            let is_empty = holds_nothing(&metadata).await;
+            let audit_logs: Vec<_> = metadata.state().borrow().replicas_on(self.me().identity.broker_id).collect();
+            let io_error = |error| HostError::Io { path: self.dir.path().to_owned(), error };
+            metadata.close().await.map_err(io_error)?;
+            if !is_empty {
+                return Ok(false);
+            }
+            for (log, _) in audit_logs {
+                self.remove_group(log).await?;
+            }
+            // Remove the identity last. After a crash before that step, the broker restarts with the same cluster ID
+            // and no metadata.
+            self.remove_group(METADATA_LOG).await?;
+            let (environment, dir) = (Arc::clone(&self.environment), self.dir.path().to_owned());
+            let forget = move || -> io::Result<()> {
+                AddressBook::remove(environment.as_ref(), &dir)?;
+                DirectoryIdentity::remove(environment.as_ref(), &dir)
+            };
+            blocking(forget).await.and_then(|outcome| outcome).map_err(io_error)?;
+            Ok(true)
+        }
+        .boxed()
+    }
+}
+
+// Stores the lost time, so that a broker knows after its start how long it was down.
+impl Host {
+    /// Stores the lost time, and until when the cluster has run. Does nothing until the time is confirmed.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn store_lost_time(&self) -> Result<(), HostError> {
+        let clock = self.peers().clock();
+        if clock.confirmed().is_none() {
+            return Ok(());
+        }
+        let payload = clock.lost_time().encode();
+        self.in_dir(self.path().to_owned(), move |environment, dir| {
+            small_file::write(environment, &dir.join(LOST_TIME_FILE), SmallFileKind::LostTime, &payload)
+        })
+        .await
+    }
+
+    /// The former name of [`Host::store_lost_time`].
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    #[deprecated(since = "0.5.0", note = "use `store_lost_time`")]
+    pub async fn store_clock_jump(&self) -> Result<(), HostError> {
+        self.store_lost_time().await
+    }
+}
+
 /// Opens a group, and closes its log if that fails. A delayed close could run after the caller has reopened the log,
 /// and would then touch the new writer's files.
 async fn close_on_error<T>(
@@ -461,4 +535,51 @@ fn begin_directory(environment: &dyn Environment, path: &Path, identity: &Direct
         outcome => outcome.map_err(io_error)?,
     }
     identity.write(environment, path).map_err(io_error)
+}
+
+/// Returns the identity of the data directory if its broker created the cluster and has never had peers; otherwise
+/// `None`.
+///
+/// # Errors
+/// Fails if the directory cannot be read or its identity is damaged.
+pub fn lone_founder(environment: &Arc<dyn Environment>, dir: &Path) -> Result<Option<DirectoryIdentity>, HostError> {
+    let identity = DirectoryIdentity::read(environment.as_ref(), dir).map_err(HostError::Directory)?;
+    let Some(identity) = identity.filter(|identity| identity.is_founder) else { return Ok(None) };
+    let known = AddressBook::open(Arc::clone(environment), dir, BTreeMap::new());
+    let known = known.map_err(|error| HostError::Directory(DirectoryError::File(error)))?.all();
+    Ok(Some(identity).filter(|identity| known.keys().all(|broker| *broker == identity.broker_id)))
+}
+
+/// Returns the address that the broker of a data directory has last advertised, if the directory records it.
+#[must_use]
+pub fn advertised_address(environment: &Arc<dyn Environment>, dir: &Path) -> Option<Address> {
+    let identity = DirectoryIdentity::read(environment.as_ref(), dir).ok()??;
+    AddressBook::open(Arc::clone(environment), dir, BTreeMap::new()).ok()?.all().get(&identity.broker_id).cloned()
+}
+
+/// Checks whether a single-broker cluster is empty; `false` if this cannot be determined.
+async fn holds_nothing(metadata: &MetadataGroup) -> bool {
+    let mut leadership = metadata.leadership();
+    let led = timeout(LEAD_TIMEOUT, leadership.wait_for(|leadership| leadership.is_serving)).await;
+    let is_led = matches!(led, Ok(Ok(_)));
+    drop(led);
+    // The barrier waits until every committed command is applied.
+    let is_current = is_led && metadata.read_barrier().await.is_ok();
+    is_current && metadata.state().borrow().holds_nothing()
+}
+
+/// Passes the list of the previous run to the clock. A damaged file counts as a list that knows nothing, which only
+/// keeps records longer.
+fn recall_lost_time(environment: &dyn Environment, dir: &Path, clock: &ClusterClock) -> io::Result<()> {
+    let stored = match small_file::read(environment, &dir.join(LOST_TIME_FILE), SmallFileKind::LostTime) {
+        Ok(Some(payload)) => Some(LostTime::decode(&payload).unwrap_or_default()),
+        Ok(None) => open_if_there(environment, &dir.join(JUMP_FILE), OpenMode::Read)?.map(|_| LostTime::default()),
+        Err(SmallFileError::Io { error, .. }) => return Err(error),
+        Err(error) => {
+            tracing::warn!(%error, "list of lost time is damaged: ages start again, unless another broker knows them");
+            Some(LostTime::default())
+        }
+    };
+    clock.recall(stored);
+    Ok(())
 }

@@ -12,7 +12,6 @@
 //! | `service` | answers requests of other brokers |
 //! | `groups` | the replicas open on this broker |
 //! | `segment_transfer` | copies segments to replicas that are damaged or lack compacted entries |
-//! | `disk_space` | keeps replication from filling a disk |
 //! | `throttle` | limits the bandwidth for replicas that join a group |
 //! | `heartbeat` | which brokers are up, and which groups they lead |
 //! | `led_groups` | the groups that this broker leads, as its heartbeats report them |
@@ -23,10 +22,8 @@
 //! | `wire` | encodes and decodes Raft messages |
 
 mod address_book;
-mod comparison;
 mod connector;
 mod discovery;
-mod disk_space;
 mod groups;
 mod handshake;
 mod heartbeat;
@@ -46,22 +43,27 @@ pub(crate) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::peer;
+use tidelog_proto::api::peer::LogEnd;
+use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::api::peer::peer_client::PeerClient;
+use tidelog_proto::api::peer::request::Message;
+use tidelog_proto::frame::FrameStamp;
 use tidelog_proto::ids::{BrokerId, LeaderEpoch, RaftIndex};
 use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 use tidelog_state::metadata::{Address, ClusterId, ClusterVersion, MetadataState};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -71,7 +73,6 @@ pub use self::connector::{
     Connector, Found, KnownBroker, OPERATOR_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, PEER_WINDOW_BYTES,
 };
 pub use self::discovery::Stranger;
-use self::disk_space::DiskSpace;
 pub(crate) use self::groups::{Groups, Open};
 use self::handshake::Processes;
 use self::link_failures::LinkFailures;
@@ -79,6 +80,8 @@ pub(crate) use self::network::GroupNetwork;
 pub use self::resolver::connect_tcp;
 pub use self::service::{PeerService, Untrusted};
 use crate::clock::{ClusterClock, Comparison};
+use crate::consensus::replica_log::ReplicaLog;
+use crate::consensus::type_config::LogId;
 use crate::directory::marks::Marks;
 use crate::metrics::ReplicationMetrics;
 pub use crate::peers::handshake::BrokerStart;
@@ -88,10 +91,13 @@ pub(crate) use crate::peers::link_faults::Cuts;
 use crate::peers::rpc_stream::Link;
 pub(crate) use crate::peers::throttle::Pace;
 use crate::replicated_log::Leadership;
-use crate::tasks::Supervisor;
+use crate::tasks::{Supervisor, blocking};
 
 /// At most this many groups of a broker renew their leases in the background. The others renew theirs before a write.
 const KEPT_LEASES_MAX: usize = 100;
+
+/// How long a broker waits for the answer of a replica.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interface through which peer requests reach this broker's replica of the metadata group.
 #[tonic::async_trait]
@@ -156,6 +162,21 @@ struct Shared {
     supervisor: Supervisor,
     /// The last other cluster that has taken this broker for one of its own, and when.
     foreign_caller: Mutex<Option<(ClusterId, Instant)>>,
+}
+
+/// The latest measurements. No other memory depends on them, so their ordering is relaxed.
+#[derive(Debug)]
+struct DiskSpace {
+    /// How many bytes of records the followers on this broker may take until the next measurement.
+    budget_bytes: AtomicU64,
+    /// Whether any broker lacks its reserve. While none does, a batch costs no further check.
+    is_any_full: AtomicBool,
+}
+
+impl DiskSpace {
+    fn new() -> Self {
+        Self { budget_bytes: AtomicU64::new(u64::MAX), is_any_full: AtomicBool::new(false) }
+    }
 }
 
 impl Peers {
@@ -572,8 +593,111 @@ impl Peers {
     }
 }
 
+// Keeps replication from filling a disk, because a replica needs a little space to delete records.
+//
+// A follower takes records only within a budget. A leader accepts records only while a majority has its reserve.
+impl Peers {
+    /// Sets how many bytes of records the followers on this broker may take, and notes which brokers are full. Call it
+    /// after each measurement of the disk.
+    pub fn set_space_budget(&self, budget_bytes: u64) {
+        self.0.space.budget_bytes.store(budget_bytes, Ordering::Relaxed);
+        let is_any_full = self.others().into_iter().any(|broker| self.is_full(broker));
+        self.0.space.is_any_full.store(is_any_full, Ordering::Relaxed);
+    }
+
+    /// Tells the other brokers whether this one is close to its reserve.
+    pub fn set_low(&self, is_low: bool) {
+        self.liveness().is_low.store(is_low, Ordering::Relaxed);
+    }
+
+    /// Checks whether another broker has said that it is close to its reserve.
+    #[must_use]
+    pub fn is_low(&self, broker: BrokerId) -> bool {
+        self.liveness().heard().is_low(broker)
+    }
+
+    /// Tells the other brokers whether this one's disk is fuller than the cluster wants.
+    pub fn set_filling(&self, is_filling: bool) {
+        self.liveness().is_filling.store(is_filling, Ordering::Relaxed);
+    }
+
+    /// Checks whether another broker has said that its disk is fuller than the cluster wants.
+    #[must_use]
+    pub fn is_filling(&self, broker: BrokerId) -> bool {
+        self.liveness().heard().is_filling(broker)
+    }
+
+    /// Takes bytes from the budget. Returns `false` if it was used up before.
+    fn take_space(&self, bytes: u64) -> bool {
+        let take = |budget: u64| (budget > 0).then(|| budget.saturating_sub(bytes));
+        bytes == 0 || self.0.space.budget_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+    }
+
+    fn lacks_space(&self) -> bool {
+        self.0.space.budget_bytes.load(Ordering::Relaxed) == 0
+    }
+
+    /// Returns the other voters of a group that lack their reserve, if there is no majority without them.
+    pub(crate) fn full_voters_needed(&self, group: LogIdentity) -> Option<Vec<BrokerId>> {
+        if !self.0.space.is_any_full.load(Ordering::Relaxed) {
+            return None;
+        }
+        let voters: Vec<BrokerId> = self.groups().raft(group)?.voter_ids().map(ReplicaId::broker).collect();
+        let up = voters.iter().copied().filter(|voter| !self.is_down(*voter));
+        let (full, with_space): (Vec<_>, Vec<_>) = up.partition(|voter| self.is_full(*voter));
+        (!full.is_empty() && 2 * with_space.len() <= voters.len()).then_some(full)
+    }
+}
+
+// Compares the log of a replica that was moved away with those of the remaining replicas.
+impl Peers {
+    /// Asks `replicas` whether they have committed `log` up to `last`. One denial decides; `None` if none can tell.
+    pub(crate) async fn have_committed(&self, replicas: &[ReplicaId], log: &ReplicaLog, last: LogId) -> Option<bool> {
+        let append_time_ms = stamp_of(log, last).await.map(|stamp| stamp.append_time_ms);
+        let end = wire::log_end(last, append_time_ms, &log.history);
+        let others = self.others();
+        let mut questions = Vec::new();
+        for &replica in replicas {
+            if others.contains(&replica.broker()) && !self.is_down(replica.broker()) {
+                questions.push(self.has_committed(replica, log, end.clone()));
+            }
+        }
+        join_all(questions).await.into_iter().flatten().min()
+    }
+
+    async fn has_committed(&self, replica: ReplicaId, log: &ReplicaLog, end: LogEnd) -> Option<bool> {
+        let request = wire::request(log.identity, replica, Message::Compare(end));
+        let link = self.link(replica.broker());
+        match timeout(COMPARE_TIMEOUT, link.urgent.ask(request, COMPARE_TIMEOUT)).await {
+            Ok(Some(Reply::HasLog(has_log))) => Some(has_log),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Debug for Peers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Peers").field("me", &self.0.me).finish_non_exhaustive()
     }
+}
+
+/// Checks whether `log` has committed all of the log with this `end`; `None` if it cannot tell.
+async fn answer_comparison(log: &ReplicaLog, end: &LogEnd) -> Option<bool> {
+    let last = wire::read_entry_id(end.last?)?;
+    if let Some(has_log) = log.history.has_committed(&wire::read_terms(&end.term_starts), last) {
+        return Some(has_log);
+    }
+    // A replica that has restarted below cluster version 4 knows no starts of earlier terms, so the entry itself decides.
+    let append_time_ms = end.append_time_ms?;
+    log.history.committed().filter(|committed| committed.index() >= last.index())?;
+    let own = stamp_of(log, last).await?;
+    Some(own.term.get() == **last.committed_leader_id() && own.append_time_ms == append_time_ms)
+}
+
+/// Reads the stamp at the index of `entry`; `None` if the log has deleted or compacted it, or cannot read it.
+async fn stamp_of(log: &ReplicaLog, entry: LogId) -> Option<FrameStamp> {
+    let reader = log.reader.clone();
+    let index = RaftIndex::new(entry.index());
+    let frames = blocking(move || reader.read_entries(index, index.next(), u64::MAX)).await.ok()?.ok()?;
+    Some(frames.first()?.stamp())
 }

@@ -1,7 +1,8 @@
-//! The files of replicas that were replaced: `{partition}.damaged`, then `{partition}.damaged-2`, and so on.
+//! The data that a broker sets aside instead of deleting it: replaced replicas, superseded metadata, truncated records.
 //!
-//! They may hold the last copy of some records. So a broker deletes them only if a marker names the replica that
-//! supersedes them. All others stay until an operator deletes them or their topic.
+//! The files of a replaced replica move to `{partition}.damaged`, then `{partition}.damaged-2`, and so on. They may
+//! hold the last copy of some records. So a broker deletes them only if a marker names the replica that supersedes
+//! them. All others stay until an operator deletes them or their topic.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,12 +10,17 @@ use std::sync::Arc;
 
 use tidelog_log::environment::{Environment, OpenMode, Shortage};
 use tidelog_log::{LogIdentity, SegmentName};
+use tidelog_proto::ids::TopicId;
 use tidelog_state::ReplicaId;
+use tidelog_state::metadata::METADATA_LOG;
 
 use super::{Host, HostError, remove_directory};
 use crate::consensus::log_store::truncated;
+use crate::directory::DirectoryIdentity;
+use crate::metadata_group::MetadataGroup;
 use crate::snapshot::files::state_dir;
 use crate::tasks::blocking;
+use crate::{ConfirmedTime, RunningTime};
 
 /// How many old replicas of one partition a broker keeps. A further rebuild waits until one is deleted.
 const OLD_REPLICAS_MAX: u32 = 8;
@@ -24,6 +30,12 @@ const CONFLICT: &str = "conflict";
 
 /// The name of an empty file, before the incarnation of the replica that supersedes the log once it has caught up.
 const SUPERSEDED_BY: &str = "superseded-by-";
+
+/// An empty file in the data directory. While it exists, a start sets the metadata log aside.
+const SUPERSEDED_METADATA_FILE: &str = "metadata-superseded";
+
+/// In this folder of the data directory, the name of each file starts with `{topic_id}_{partition}_`.
+const TRUNCATED_DIR: &str = "truncated";
 
 /// The files of a replica that was replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -147,6 +159,125 @@ impl Host {
             .await
             .flatten()
             .map_err(|error| HostError::Io { path, error })
+    }
+}
+
+// Lets a broker rejoin with its partitions, after a forced recovery has given up metadata that it had committed.
+//
+// Its replica is only a learner of the recovered group, so it may start again with an empty log. That takes a restart,
+// because the rest of the broker relies on metadata that never go back.
+impl Host {
+    /// Makes the next start copy the metadata from the cluster, if a forced recovery has superseded those of `group`.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn note_superseded_metadata(&self, group: &MetadataGroup) -> Result<(), HostError> {
+        if !group.is_superseded() {
+            return Ok(());
+        }
+        // A founder with an empty log would create the cluster a second time.
+        let identity = DirectoryIdentity { is_founder: false, ..self.me.identity };
+        self.in_dir(self.path().to_owned(), move |environment, dir| {
+            identity.write(environment, dir)?;
+            mark(environment, dir, SUPERSEDED_METADATA_FILE)
+        })
+        .await
+    }
+
+    /// Sets the metadata log aside, if it is superseded. Idempotent.
+    pub(super) async fn set_superseded_metadata_aside(&self) -> Result<(), HostError> {
+        if self.has_superseded_metadata().await? {
+            let dir = self.quarantine(METADATA_LOG).await?;
+            tracing::warn!(dir = %dir.display(), "superseded metadata set aside, copying those of the cluster");
+            self.keep_metadata().await?;
+        }
+        Ok(())
+    }
+
+    /// Makes later starts keep the metadata log.
+    pub(super) async fn keep_metadata(&self) -> Result<(), HostError> {
+        if !self.has_superseded_metadata().await? {
+            return Ok(());
+        }
+        self.in_dir(self.path().to_owned(), |environment, dir| {
+            environment.remove_file(&dir.join(SUPERSEDED_METADATA_FILE))?;
+            environment.sync_dir(dir)
+        })
+        .await
+    }
+
+    async fn has_superseded_metadata(&self) -> Result<bool, HostError> {
+        self.in_dir(self.path().to_owned(), |environment, dir| {
+            Ok(environment.list_files(dir)?.iter().any(|file| file == SUPERSEDED_METADATA_FILE))
+        })
+        .await
+    }
+}
+
+// Keeps the truncated records of a replica for their week, after the replica is moved or rebuilt.
+impl Host {
+    /// Checks whether a replica has saved records that it had to truncate.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn has_truncated_records(&self, identity: LogIdentity) -> Result<bool, HostError> {
+        let dir = state_dir(&identity.dir(self.path()));
+        self.in_dir(dir, |environment, dir| Ok(!or_none(truncated::list(environment, dir))?.is_empty())).await
+    }
+
+    /// Moves those records out of a closed replica, durably.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn detach_truncated_records(&self, identity: LogIdentity) -> Result<(), HostError> {
+        self.in_dir(self.path().to_owned(), move |environment, data_dir| {
+            let from = state_dir(&identity.dir(data_dir));
+            let to = data_dir.join(TRUNCATED_DIR);
+            for name in or_none(truncated::list(environment, &from))? {
+                environment.create_dir_all(&to)?;
+                environment.sync_dir(data_dir)?;
+                let detached = format!("{}_{}_{name}", identity.topic_id, identity.partition);
+                environment.rename(&from.join(name), &to.join(detached))?;
+                environment.sync_dir(&to)?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Deletes the detached records that were saved over a week ago, and returns the number of their files.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn expire_truncated_records(&self, now: ConfirmedTime) -> Result<u64, HostError> {
+        self.remove_old_detached(now.ms()).await
+    }
+
+    /// Like [`Host::expire_truncated_records`], but lost time does not count towards the week.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub async fn expire_aged_truncated_records(&self, now: &RunningTime) -> Result<u64, HostError> {
+        self.remove_old_detached(truncated::counted_now_ms(now)).await
+    }
+
+    async fn remove_old_detached(&self, now_ms: i64) -> Result<u64, HostError> {
+        let is_old = move |name: &str| name.rsplit_once('_').is_some_and(|(_, name)| truncated::is_old(name, now_ms));
+        self.remove_detached(is_old).await
+    }
+
+    pub(super) async fn remove_truncated_records(&self, topic_id: TopicId) -> Result<(), HostError> {
+        self.remove_detached(move |name| name.starts_with(&topic_id.to_string())).await.map(drop)
+    }
+
+    async fn remove_detached(&self, is_due: impl Fn(&str) -> bool + Send + 'static) -> Result<u64, HostError> {
+        self.in_dir(self.path().join(TRUNCATED_DIR), move |environment, dir| {
+            let mut names = or_none(truncated::list(environment, dir))?;
+            names.retain(|name| is_due(name));
+            names.iter().try_for_each(|name| environment.remove_file(&dir.join(name)))?;
+            Ok(names.len() as u64)
+        })
+        .await
     }
 }
 

@@ -1,18 +1,38 @@
 //! Peer handshake: rejects brokers whose data directory was wiped or restored from an old copy.
 
-mod marks;
-mod processes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use tidelog_proto::api::peer;
+use tidelog_proto::api::peer::answer::Message as Reply;
+use tidelog_proto::api::peer::request::Message;
 use tidelog_proto::ids::BrokerId;
 use tidelog_state::metadata::{
     Address, BootId, Broker, ClusterVersion, DirectoryId, MetadataCommand, MetadataError, MetadataState, Rack,
     RegisterBroker,
 };
+use tokio::time::timeout;
+use tonic::Status;
 
-pub(super) use self::processes::{Process, Processes};
 use crate::directory::DirectoryIdentity;
+use crate::peers::Peers;
+use crate::tasks::blocking;
+
+/// The advice of all refusals of a copy. Following it cannot harm the original.
+const FORK_ADVICE: &str =
+    "to restore all brokers from copies, or for a drill, first run tidelog cluster fork on each copy";
+
+/// How long a broker waits for the mark of another.
+const MARK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Marks the refusal of a directory's mark. It is final, whichever broker sends it.
+const OUTDATED: &str = "tidelog-outdated-directory";
 
 /// Identifies a running broker process and its data directory. The peer handshake sends these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +125,207 @@ impl BrokerStart {
             start => start.map(|()| caller).map_err(|error| error.to_string()),
         }
     }
+}
+
+/// A process of another broker. Its streams to this broker hold it.
+#[derive(Debug)]
+pub(crate) struct Process {
+    directory_id: Bytes,
+    boot_id: Bytes,
+    address: String,
+}
+
+/// The process of each broker that has last opened a stream to this one.
+#[derive(Debug, Default)]
+pub(crate) struct Processes(Mutex<BTreeMap<BrokerId, Weak<Process>>>);
+
+impl Processes {
+    fn of(&self, broker: BrokerId) -> Option<Arc<Process>> {
+        self.0.lock().get(&broker)?.upgrade()
+    }
+}
+
+// Keeps a copy of a broker from displacing its original.
+//
+// While this broker hears a process, it refuses a second one with the same data directory. A broker that comes from a
+// new address must also show the marks that this broker knows, so that deleting them does not get a copy in.
+impl Peers {
+    /// Notes the caller of an accepted stream. It counts as connected until the result is dropped.
+    pub(crate) fn note_process(&self, caller: BrokerId, introduction: &peer::Introduction) -> Arc<Process> {
+        let peer::Introduction { directory_id, boot_id, address, .. } = introduction.clone();
+        let former = self.0.processes.of(caller);
+        if let Some(former) = former {
+            if former.boot_id == boot_id {
+                return former;
+            }
+            // A copy may have reached this broker first, and announced its address.
+            self.note_moved(caller, address.clone());
+        }
+        let process = Arc::new(Process { directory_id, boot_id, address });
+        self.0.processes.0.lock().insert(caller, Arc::downgrade(&process));
+        process
+    }
+
+    /// Refuses a copy of this broker, however old. Another copy may send it here to register, if this broker leads the
+    /// metadata.
+    pub(crate) fn check_not_own_copy(&self, introduction: &peer::Introduction) -> Result<(), String> {
+        let me = self.me();
+        let is_copy = introduction.directory_id == me.identity.directory_id.get()[..]
+            && introduction.fork_id == me.identity.fork.id().unwrap_or(0)
+            && introduction.boot_id != me.boot_id.get()[..];
+        if !is_copy {
+            return Ok(());
+        }
+        let address = self.0.address.as_ref().map_or_default(ToString::to_string);
+        Err(refusal_of_copy(me.identity.broker_id, &address))
+    }
+
+    /// Returns why the caller must be a copy, if its original is running. That ends with the original, so the caller
+    /// tries again.
+    pub(crate) fn check_not_running(
+        &self,
+        caller: BrokerId,
+        introduction: &peer::Introduction,
+        metadata: Option<&MetadataState>,
+    ) -> Result<(), String> {
+        let is_registered = registration(caller, introduction, metadata)
+            .is_some_and(|known| introduction.boot_id == known.boot_id.get()[..]);
+        let is_other_process =
+            |it: &Arc<Process>| it.directory_id == introduction.directory_id && it.boot_id != introduction.boot_id;
+        let Some(running) = self.0.processes.of(caller).filter(is_other_process) else { return Ok(()) };
+        if is_registered || !self.is_up(caller) {
+            return Ok(());
+        }
+        Err(refusal_of_copy(caller, &running.address))
+    }
+
+    /// Returns why the caller may be a copy, if it comes from a new address without the marks of its original.
+    pub(crate) fn check_move(
+        &self,
+        caller: BrokerId,
+        introduction: &peer::Introduction,
+        metadata: Option<&MetadataState>,
+    ) -> Result<(), String> {
+        let Some(known) = registration(caller, introduction, metadata) else { return Ok(()) };
+        // Earlier releases send neither their address nor this mark.
+        let Some(mark) = introduction.current_mark else { return Ok(()) };
+        let has_moved = !introduction.address.is_empty() && introduction.address != known.address.to_string();
+        if !has_moved || self.0.marks.is_continued_by(caller, mark) {
+            return Ok(());
+        }
+        Err(format!(
+            "broker {caller} comes from a new address, {}, with a data directory that is an older copy or lacks its file \
+             marks; to replace the broker, run tidelog cluster replace {caller}, then start it with an empty directory; \
+             {FORK_ADVICE}",
+            introduction.address
+        ))
+    }
+}
+
+// Exchanges and checks the marks of data directories.
+impl Peers {
+    /// Stores the marks of the other brokers' directories, and advances that of this one. Call it regularly, once the
+    /// broker has registered. With `is_last`, the others advance first, so that this broker will recognize every copy
+    /// that was made before its shutdown.
+    ///
+    /// # Errors
+    /// The marks could not be written.
+    pub fn exchange_marks(&self, is_last: bool) -> BoxFuture<'_, io::Result<()>> {
+        async move {
+            self.0.marks.admit();
+            let others = self.others();
+            if others.is_empty() {
+                return Ok(());
+            }
+            let connected = others.into_iter().filter(|broker| self.link(*broker).urgent.is_open());
+            join_all(connected.map(|broker| self.fetch_mark(broker, is_last))).await;
+            self.advance_mark().await
+        }
+        .boxed()
+    }
+
+    /// Returns the brokers that take part in the cluster with an older copy of their data directory.
+    #[must_use]
+    pub fn restored_brokers(&self) -> BTreeSet<BrokerId> {
+        self.0.marks.restored()
+    }
+
+    /// Asks the live brokers for their marks, and checks whether any has run on an older copy of its data directory.
+    pub async fn meets_restored_broker(&self) -> bool {
+        let others = self.others();
+        let live = others.iter().filter(|broker| !self.is_down(**broker));
+        join_all(live.map(|broker| self.fetch_mark(*broker, false))).await;
+        self.0.marks.has_met_restored(&others)
+    }
+
+    /// Checks whether this broker has ever found another on an older copy, also in an earlier run.
+    #[must_use]
+    pub fn has_ever_met_restored_broker(&self) -> bool {
+        self.0.marks.has_ever_met_restored()
+    }
+
+    async fn fetch_mark(&self, broker: BrokerId, advance: bool) {
+        let message = Some(Message::Mark(peer::MarkRequest { advance }));
+        let link = self.link(broker);
+        let reply = link.urgent.ask(peer::Request { message, ..peer::Request::default() }, MARK_TIMEOUT);
+        if let Ok(Some(Reply::Mark(mark))) = timeout(MARK_TIMEOUT, reply).await {
+            self.0.marks.note(broker, mark);
+        }
+    }
+
+    async fn advance_mark(&self) -> io::Result<()> {
+        let peers = self.clone();
+        blocking(move || peers.0.marks.advance()).await?
+    }
+
+    pub(crate) async fn answer_mark(&self, request: peer::MarkRequest) -> Option<Reply> {
+        // A new series is stored before another broker learns it. Otherwise, a crash would make this one look like a copy.
+        if request.advance || self.0.marks.own().count == 0 {
+            self.advance_mark().await.ok()?;
+        }
+        self.0.marks.to_store().map(Reply::Mark)
+    }
+
+    /// Rejects a broker that starts on an older copy of its data directory.
+    pub(crate) fn check_mark(&self, caller: BrokerId, mark: Option<peer::DirectoryMark>) -> Result<(), Status> {
+        if !mark.is_some_and(|mark| self.0.marks.is_outdated(caller, mark)) {
+            return Ok(());
+        }
+        let mut status = Status::failed_precondition(format!(
+            "the data directory of broker {caller} is an older copy, which may lack votes and acknowledged records; \
+             run tidelog cluster replace {caller}, then start it with an empty directory; {FORK_ADVICE}"
+        ));
+        status.metadata_mut().insert(OUTDATED, 1_u32.into());
+        Err(status)
+    }
+
+    /// Records another broker's refusal of this one, if it is about the mark.
+    pub(crate) fn note_refusal(&self, status: &Status) {
+        if status.metadata().contains_key(OUTDATED) {
+            self.0.marks.note_rejection(status.message());
+        }
+    }
+
+    /// Returns why this broker must not register.
+    #[must_use]
+    pub fn rejection(&self) -> Option<String> {
+        self.0.marks.rejection()
+    }
+}
+
+/// Earlier releases do not send their `address`, so it may be empty.
+fn refusal_of_copy(broker: BrokerId, address: &str) -> String {
+    let place = if address.is_empty() { String::new() } else { format!(" at {address}") };
+    format!("broker {broker} is already running{place}, so this is a copy of its data directory; {FORK_ADVICE}")
+}
+
+/// Returns the registration of the caller's data directory. A broker that was replaced has none yet.
+fn registration<'a>(
+    caller: BrokerId,
+    introduction: &peer::Introduction,
+    metadata: Option<&'a MetadataState>,
+) -> Option<&'a Broker> {
+    metadata?.broker(caller).filter(|known| introduction.directory_id == known.directory_id.get()[..])
 }
 
 #[cfg(test)]

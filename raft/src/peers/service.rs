@@ -389,7 +389,7 @@ async fn reply(peers: &Peers, caller: BrokerId, group: LogIdentity, request: pee
         }
         Message::Compare(end) => {
             let (_, log) = peers.groups().find(group, replica)?;
-            super::comparison::answer_comparison(&log, &end).await.map(Reply::HasLog)
+            super::answer_comparison(&log, &end).await.map(Reply::HasLog)
         }
         // The callers handle these.
         Message::Append(_) | Message::Heartbeat(_) | Message::Mark(_) => None,
