@@ -4,13 +4,11 @@
 //! - `apply`: applies a change
 //! - `built_in`: the roles that every cluster has
 //! - `copies`: takes over the logins of another cluster
-//! - `jwt_links`: the users for which JWTs stand
 
 mod apply;
 mod built_in;
 mod command;
 mod copies;
-mod jwt_links;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +17,7 @@ use std::sync::Arc;
 
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::scram::{Mechanism, Verifier};
-use tidelog_proto::security::{AccessMode, Effect, Grantee, Name, Operation, Quota, Resource, Rule};
+use tidelog_proto::security::{AccessMode, Effect, Grantee, JWT_PREFIX, Name, Operation, Quota, Resource, Rule};
 
 pub use self::built_in::{admin, built_in_roles, monitor};
 pub use self::command::{SecurityCommand, SecurityError, UserChange};
@@ -51,9 +49,9 @@ pub struct Security {
     /// When a password was last reset with the cluster secret.
     pub recovered_ms: Option<i64>,
     /// The user of each certificate name. Follows from `users`.
-    pub(in crate::metadata) certificates: BTreeMap<String, Name>,
+    pub(super) certificates: BTreeMap<String, Name>,
     /// The users for which a JWT stands by their name alone. Follows from `users` and `tokens`.
-    pub(in crate::metadata) jwt_namesakes: BTreeSet<Name>,
+    pub(super) jwt_namesakes: BTreeSet<Name>,
 }
 
 /// A user.
@@ -212,11 +210,57 @@ impl Security {
     }
 
     /// Rebuilds `certificates` from the users.
-    pub(in crate::metadata) fn index_certificates(&mut self) {
+    pub(super) fn index_certificates(&mut self) {
         let names = |(user, held): (&Name, &Arc<User>)| -> Vec<_> {
             held.certificate_names.iter().map(|name| (name.clone(), user.clone())).collect()
         };
         self.certificates = self.users.iter().flat_map(names).collect();
+    }
+}
+
+// The users for which JWTs stand.
+//
+// A JWT stands for the user to which its subject is linked. Below cluster version 3 there are no links, and a JWT
+// stands for its *namesake*: the user with the subject's name. That is safe only if the user has no password, token or
+// certificate, and so was created for JWTs. Such users keep working after an upgrade, but no new ones arise.
+impl Security {
+    /// Returns the stored user for which a JWT with this subject stands.
+    #[must_use]
+    pub fn user_of_jwt(&self, subject: &str) -> Option<&Name> {
+        let linked = self.certificates.get(&[JWT_PREFIX, subject].concat());
+        linked.or_else(|| self.jwt_namesakes.get(&Name::new(subject).ok()?))
+    }
+
+    /// Returns the users for which a JWT stands by their name alone.
+    #[must_use]
+    pub const fn jwt_namesakes(&self) -> &BTreeSet<Name> {
+        &self.jwt_namesakes
+    }
+
+    /// Rebuilds `jwt_namesakes` from the users and tokens.
+    pub(super) fn index_jwt_namesakes(&mut self) {
+        let bare = self.users.iter().filter(|(_, user)| user.verifiers.is_empty() && user.certificate_names.is_empty());
+        self.jwt_namesakes = bare.filter(|(_, user)| !user.needs_jwt_link).map(|(name, _)| name.clone()).collect();
+        for token in self.tokens.values() {
+            self.jwt_namesakes.remove(&token.user);
+        }
+    }
+
+    /// Requires a link of each user that a change has made a namesake: a new one, or one that has lost its last
+    /// credential.
+    pub(super) fn require_jwt_links(&mut self, before: &Self) {
+        for name in &self.jwt_namesakes - &before.jwt_namesakes {
+            self.jwt_namesakes.remove(&name);
+            self.users.entry(name).and_modify(|user| Arc::make_mut(user).needs_jwt_link = true);
+        }
+    }
+}
+
+impl SecurityCommand {
+    /// Checks whether the command links the subject of a JWT to a user.
+    fn links_jwt(&self) -> bool {
+        let Self::AlterUser(change) = self else { return false };
+        change.add_certificate_names.iter().any(|name| name.starts_with(JWT_PREFIX))
     }
 }
 
