@@ -2,7 +2,7 @@
 //!
 //! - `fetch`: reads partitions from brokers; `filter` selects their records
 //! - `group`: membership in a consumer group
-//! - `commit`: marks and commits; `pending_input` and `read_ahead` detect commits of unprocessed records
+//! - `pending_input` and `read_ahead` detect commits of unprocessed records
 //! - `start_hook`: asks the application where partitions start
 //! - `worker`: processes records concurrently
 //! - `shared`: state that the consumer shares with its tasks
@@ -10,7 +10,6 @@
 
 mod assigned_partition;
 mod builder;
-mod commit;
 mod commit_position;
 mod error;
 pub(crate) mod fetch;
@@ -23,12 +22,12 @@ mod position;
 mod read_ahead;
 mod record;
 mod shared;
-mod slots;
 mod start_hook;
 mod state;
 mod whole_topic;
 pub(crate) mod worker;
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -36,16 +35,18 @@ use std::time::Duration;
 
 pub use assigned_partition::AssignedPartition;
 pub use builder::ConsumerBuilder;
-use commit_position::PartitionLease;
+use commit_position::{CommitPosition, PartitionLease};
 pub use error::{CommitError, ConsumeError, ConsumerConfigError, NotAssigned};
 use fetch::fetcher::Fetcher;
-use fetch::monitor::{Monitor, WholeTopics};
-use fetch::partition::Slot;
+use fetch::monitor::{Monitor, WholeTopics, assign_added};
+use fetch::partition::{Assignment, Phase, Slot};
 use fetch::task::FetchTask;
 use futures_util::Stream;
+use group::commands::Command;
 pub use group::membership::AutoCommit;
 use group::membership::GroupSettings;
 pub use group::rebalance_events::{Rebalance, Rebalances, Revocation};
+use group::staged::{InputGuard, StagedOffsets};
 use group::task::MemberHandle;
 pub use position::{OutOfRange, Position};
 use read_ahead::ReadAhead;
@@ -59,7 +60,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, coordinator_topic};
-use crate::{Admin, CallError};
+use crate::{Admin, BrokerError, CallError, OffsetCommit};
 
 /// How long a group member may keep returning records before it yields to the other tasks on its thread.
 const TURN: Duration = Duration::from_millis(50);
@@ -486,6 +487,170 @@ impl Consumer {
         let error = self.fetching.state.lock().fetcher.undecodable(slot, at, error);
         self.fetching.wake.notify_one();
         error
+    }
+}
+
+// The methods with which an application marks, commits and rewinds the records of a group member.
+impl Consumer {
+    /// Commits the current position of each partition, so that all records returned so far count as processed, **also
+    /// those that are not marked**: see [`Consumer::commit_marked`]. Waits until the commit is replicated.
+    ///
+    /// # Errors
+    /// If the consumer is not in a group, or the commit was refused or failed, see [`CommitError`].
+    pub async fn commit(&mut self) -> Result<(), CommitError> {
+        if let Some(Current { hold: Some(hold), next, .. }) = &self.current {
+            hold.progress.take(*next);
+        }
+        self.fetching.input.lock().settle_all();
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        let sought = member.confirm_seeks(&self.fetching).await;
+        member.commits.commit(None).await.and(sought.map_err(CommitError::Refused))
+    }
+
+    /// Commits only what [`AutoCommit`] counts as processed, such as the records of [`Consumer::mark_processed`]. Waits
+    /// until the commit is replicated.
+    ///
+    /// # Errors
+    /// See [`Consumer::commit`].
+    pub async fn commit_marked(&self) -> Result<(), CommitError> {
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        let sought = member.confirm_seeks(&self.fetching).await;
+        member.commits.commit_marked().await.and(sought.map_err(CommitError::Refused))
+    }
+
+    /// Commits the given offsets, regardless of the consumer's current positions.
+    ///
+    /// # Errors
+    /// See [`Consumer::commit`]; also if an offset is beyond the log end.
+    pub async fn commit_offsets(&self, offsets: Vec<OffsetCommit>) -> Result<(), CommitError> {
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        // Offsets up to the high watermark are in the log. Only higher or unknown offsets are checked with the leader.
+        let is_unknown = |it: &&OffsetCommit| match self.high_watermark(&it.topic, it.partition) {
+            Ok(known) => known.is_none_or(|known| it.offset > known),
+            // No check is needed: the commit fails anyway for a partition that is not assigned.
+            Err(NotAssigned { .. }) => false,
+        };
+        let unknown: Vec<OffsetCommit> = offsets.iter().filter(is_unknown).cloned().collect();
+        if !unknown.is_empty() {
+            member.admin.check_offsets(&unknown, &BTreeMap::new()).await.map_err(CommitError::of_check)?;
+        }
+        let slots: Vec<_> = offsets.iter().filter_map(|it| self.slot(&it.topic, it.partition).ok()).collect();
+        member.commits.commit(Some(offsets)).await?;
+        for slot in slots {
+            self.fetching.input.lock().settle_partition(slot);
+        }
+        Ok(())
+    }
+
+    /// Moves every partition of a group member back to its committed offset, so that the records of an aborted
+    /// [`Transaction`](crate::Transaction) are returned again.
+    ///
+    /// Not cancel safe: if this future is dropped or fails, call the method again before reading on.
+    ///
+    /// # Errors
+    /// If the consumer is not in a group or has stopped, or if a transaction with its offsets has an unknown outcome:
+    /// see [`TransactionalProducer::resolve`](crate::TransactionalProducer::resolve).
+    pub async fn rewind(&mut self) -> Result<(), CommitError> {
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        StagedOffsets::check_known(&self.fetching)?;
+        self.current = None;
+        member.commits.ask(Command::Rewind).await?;
+        self.fetching.input.lock().settle_all();
+        Ok(())
+    }
+
+    pub(crate) fn guard_input(&self) -> InputGuard {
+        InputGuard::new(&self.fetching)
+    }
+
+    /// Returns the offsets after all records that were returned, for a transaction.
+    pub(crate) async fn stage(&self) -> Result<StagedOffsets, CommitError> {
+        if let Some(Current { hold: Some(hold), next, .. }) = &self.current {
+            hold.progress.take(*next);
+        }
+        let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
+        StagedOffsets::check_known(&self.fetching)?;
+        member.confirm_seeks(&self.fetching).await.map_err(CommitError::Refused)?;
+        StagedOffsets::of(&member.commits, member.auto_commit).await
+    }
+
+    /// Marks a record, and all earlier records of its partition, as processed. The next commit includes them, and
+    /// starts within one auto-commit interval. Does nothing without a group or with [`AutoCommit::Off`].
+    ///
+    /// To mark records of a revoked partition, keep its [`Revocation`](crate::Revocation) until then.
+    pub fn mark_processed(&self, record: &ConsumedRecord) {
+        let next = record.offset.next();
+        let mark = |progress: &CommitPosition| match &self.member {
+            Some(member) if member.auto_commit != AutoCommit::Off => progress.mark(next),
+            _ => {}
+        };
+        let is_its_batch = |records: &ConsumedRecords| {
+            records.batch.partition == record.partition && Arc::ptr_eq(&records.batch.topic, &record.topic)
+        };
+        let is_it = |current: &&Current| current.records.as_ref().is_some_and(is_its_batch);
+        if let Some(current) = self.current.as_ref().filter(is_it) {
+            current.hold.iter().for_each(|hold| mark(&hold.progress));
+        } else if self.member.is_some() {
+            let state = self.fetching.state.lock();
+            state.fetcher.progress(&record.topic, record.partition).into_iter().for_each(mark);
+        }
+    }
+}
+
+// Methods for a replay, which reads many ranges one after the other through the same slots of a consumer.
+impl Consumer {
+    /// Keeps the stream to a broker open between two ranges.
+    pub(crate) fn keep_idle_streams(&self) {
+        self.fetching.state.lock().fetcher.keeps_idle_streams = true;
+    }
+
+    /// Gives a slot to another partition or range.
+    pub(crate) fn reassign(&self, slot: Slot, assignment: Assignment) {
+        self.fetching.state.lock().fetcher.reassign(slot, assignment);
+        self.fetching.wake.notify_one();
+    }
+
+    /// Polls like [`Consumer::next_batch`]. While it is pending, the end of any range also wakes the task.
+    pub(crate) fn poll_next_batch(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<ConsumedBatch, ConsumeError>>> {
+        self.poll_rest(context)
+    }
+
+    /// Returns the partition of the first of these slots whose batches have all been returned.
+    pub(crate) fn first_complete(&self, slots: impl Iterator<Item = Slot>) -> Option<PartitionId> {
+        let state = self.fetching.state.lock();
+        let mut assignments = slots.map(|slot| state.fetcher.assignment(slot));
+        assignments.find(|it| it.phase == Phase::Finished && it.ready.is_empty()).map(|it| it.partition)
+    }
+}
+
+impl Consumer {
+    /// Returns the current state, without calling a broker. Missing topics and added partitions show within seconds.
+    #[must_use]
+    pub fn state(&self) -> ConsumerState {
+        self.fetching.state(self.current.is_some())
+    }
+
+    /// Returns why a broker cannot read the next records of a partition, as in an outage of the object store. The
+    /// consumer keeps trying at the same offset. The message names the partition; of several, the first.
+    #[must_use]
+    pub fn read_fault(&self) -> Option<BrokerError> {
+        self.fetching.state.lock().read_fault()
+    }
+}
+
+// Methods for a consumer that reads one whole topic, batch by batch.
+impl Consumer {
+    /// Assigns the partitions that the topic has gained, from their start.
+    pub(crate) fn extend_topic(&self, topic: &TopicName, partition_count: usize) {
+        assign_added(&self.fetching, topic, partition_count);
+    }
+
+    /// Returns the position of each partition; 0 until a broker has resolved its start.
+    pub(crate) fn positions(&self) -> Vec<Offset> {
+        self.fetching.state.lock().fetcher.assignments().iter().map(|it| it.position.unwrap_or(Offset::ZERO)).collect()
     }
 }
 

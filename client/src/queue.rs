@@ -1,7 +1,7 @@
 //! Queues deliver the records of a topic one by one. A consumer settles each record separately: it accepts, retries,
 //! releases or rejects it.
 //!
-//! - `builder`, `binding`, `definition`, `owner`, `description`: create, route, change and describe queues
+//! - `builder`, `binding`, `definition`, `description`: create, route, change and describe queues
 //! - `consumer`, `job`, `worker`: receive and settle records; `member` is their background task
 //! - `proxy`: the member that a broker runs for a consumer of another protocol
 //! - `task`: submits records and waits for their results; `deadlines` rejects those that could never be delivered
@@ -18,7 +18,6 @@ mod details;
 mod error;
 mod job;
 mod member;
-mod owner;
 pub(crate) mod proxy;
 mod records;
 mod saved;
@@ -29,7 +28,7 @@ mod worker;
 
 pub use builder::{OpenedQueue, QueueBuilder, QueueStart};
 pub use consumer::{QueueConsumer, QueueConsumerBuilder};
-pub use definition::{Queue, QueueListing};
+pub use definition::{Queue, QueueListing, QueueOwner};
 pub(crate) use definition::{list_pages, list_queues};
 pub use description::{QueueDescription, QueueMember, QueuePartition, QueueReading};
 pub use details::QueueDetails;
@@ -39,7 +38,6 @@ pub use job::Job;
 pub use job::batch::JobBatch;
 pub use job::context::{Interruption, JobContext};
 pub use job::outcome::{Failure, TaskResult};
-pub use owner::QueueOwner;
 pub use records::change::{ChangeSummary, ChangedRecords, RecordAction};
 pub use records::dead_letter::{DeadLetter, DeadLetterSource, FailedAttempt};
 pub use records::list::{QueueRecord, RecordPages, RecordSelection};

@@ -6,9 +6,9 @@ use tidelog_proto::ids::TopicName;
 
 use super::fetch::partition::{Assignment, Phase};
 use super::shared::{ConsumerShared, FetchingState};
-use crate::{AssignedPartition, BrokerError, Consumer};
+use crate::{AssignedPartition, BrokerError};
 
-/// What a [`Consumer`] is doing. If several states apply, it has the first in this list, except that
+/// What a [`Consumer`](crate::Consumer) is doing. If several states apply, it has the first in this list, except that
 /// `PartitionsStopped` comes right after `TopicsMissing`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -33,23 +33,9 @@ pub enum ConsumerState {
     PartitionsStopped(Vec<AssignedPartition>),
 }
 
-impl Consumer {
-    /// Returns the current state, without calling a broker. Missing topics and added partitions show within seconds.
-    #[must_use]
-    pub fn state(&self) -> ConsumerState {
-        self.fetching.state(self.current.is_some())
-    }
-
-    /// Returns why a broker cannot read the next records of a partition, as in an outage of the object store. The
-    /// consumer keeps trying at the same offset. The message names the partition; of several, the first.
-    #[must_use]
-    pub fn read_fault(&self) -> Option<BrokerError> {
-        self.fetching.state.lock().read_fault()
-    }
-}
-
 impl ConsumerShared {
-    /// See [`Consumer::state`]. `has_records` says whether records that have left the fetcher are still to be processed.
+    /// See [`Consumer::state`](crate::Consumer::state). `has_records` says whether records that have left the fetcher
+    /// are still to be processed.
     pub(crate) fn state(&self, has_records: bool) -> ConsumerState {
         let state = self.state.lock();
         let assignments = state.fetcher.assignments();
@@ -82,7 +68,7 @@ impl ConsumerShared {
 }
 
 impl FetchingState {
-    /// See [`Consumer::read_fault`].
+    /// See [`Consumer::read_fault`](crate::Consumer::read_fault).
     pub(crate) fn read_fault(&self) -> Option<BrokerError> {
         self.fetcher.assignments().iter().filter(|it| it.is_wanted()).find_map(|it| {
             let mut fault = it.read_fault.clone()?;

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use tidelog_proto::api::IsolationLevel;
-use tidelog_proto::ids::{Offset, TopicName};
+use tidelog_proto::ids::Offset;
 use tokio::time::Instant;
 
 use super::builder::{Assigned, lookup_failed, topic_name};
-use super::fetch::monitor::assign_added;
 use crate::cluster::Cluster;
 use crate::cluster::metadata_cache::MetadataError;
-use crate::{Admin, AdminError, CallError, Consumer, ConsumerConfigError, OffsetSpec, Position};
+use crate::{Admin, AdminError, CallError, ConsumerConfigError, OffsetSpec, Position};
 
 #[derive(Debug)]
 pub(super) struct WholeTopic {
@@ -77,18 +76,5 @@ impl WholeTopic {
             crate::events::replay_beyond_end(&topic, start, end);
         }
         Ok(assigned)
-    }
-}
-
-/// Methods for a consumer that reads one whole topic, batch by batch.
-impl Consumer {
-    /// Assigns the partitions that the topic has gained, from their start.
-    pub(crate) fn extend_topic(&self, topic: &TopicName, partition_count: usize) {
-        assign_added(&self.fetching, topic, partition_count);
-    }
-
-    /// Returns the position of each partition; 0 until a broker has resolved its start.
-    pub(crate) fn positions(&self) -> Vec<Offset> {
-        self.fetching.state.lock().fetcher.assignments().iter().map(|it| it.position.unwrap_or(Offset::ZERO)).collect()
     }
 }

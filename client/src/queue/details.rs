@@ -2,8 +2,7 @@
 
 use tidelog_proto::api::v1;
 
-use super::definition::{QueueListing, queue_messages};
-use super::owner::QueueOwner;
+use super::definition::{QueueListing, QueueOwner, queue_messages};
 use crate::CallError;
 use crate::cluster::Cluster;
 
