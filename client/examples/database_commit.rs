@@ -47,7 +47,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 async fn place(queue: &Queue, database: &str, order: u32, crashes: bool) -> Result<(), Box<dyn Error>> {
     let task = queue.submit(Record::task(order.to_string()).deliver_in(CHECK_AFTER)).await?;
     // The verdict names the task, so that an order that is placed twice is announced once.
-    let (task, commit) = (task.id(), if crashes { "" } else { "COMMIT;" });
+    let task = task.id();
+    let commit = if crashes { "" } else { "COMMIT;" };
     let statements = format!(
         "BEGIN IMMEDIATE;
          INSERT INTO orders VALUES ({order}, 'lamp');

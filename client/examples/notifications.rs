@@ -41,7 +41,8 @@ async fn run() -> Result<(), Box<dyn Error>> {
 
     for (queue, count) in [(email, 3), (sms, 2), (other, 1)] {
         // Prefetch only one record, because an urgent record cannot overtake records that are already prefetched.
-        let (mut consumer, mut sent) = (queue.consumer().prefetch(1).build(), Vec::new());
+        let mut consumer = queue.consumer().prefetch(1).build();
+        let mut sent = Vec::new();
         while sent.len() < count {
             let job = consumer.next().await.ok_or("the consumer has ended")??;
             sent.push(String::from_utf8_lossy(job.value()).into_owned());

@@ -54,7 +54,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let stage = |name: &str, state: &str| {
         client.queue(format!("{topic}-{name}")).topic(&topic).filter(format!("header.state == {state:?}")).open()
     };
-    let (payment, stock) = (stage("payment", "placed").await?, stage("stock", "paid").await?);
+    let payment = stage("payment", "placed").await?;
+    let stock = stage("stock", "paid").await?;
     let notification = stage("notification", "reserved").await?;
     for (id, item) in [(1, "book"), (2, "chair"), (3, "lamp")] {
         payment.submit(event("placed", id, format!(r#"{{"id":{id},"item":"{item}"}}"#).as_bytes())).await?;
@@ -65,7 +66,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let paying = payment.worker().concurrency(8).run_until(shutdown(), |job| pay(job, stock.clone()));
     let reserving = stock.worker().concurrency(8).run_until(shutdown(), |job| reserve(job, notification.clone()));
     let operating = async {
-        let (dead_letters, all) = (stock.dead_letters().await?, RecordSelection::default);
+        let dead_letters = stock.dead_letters().await?;
+        let all = RecordSelection::default;
         let letter = loop {
             match dead_letters.list(all(), 1).await?.pop() {
                 Some(letter) => break letter,

@@ -29,7 +29,8 @@ async fn run() -> Result<()> {
     let topic = arguments.next().ok_or("usage: service_registry TOPIC [HOST:PORT]")?;
     let client = Client::connect(arguments.next().unwrap_or_else(|| "127.0.0.1:7420".to_owned())).await?;
     client.admin().create_topic_if_missing(NewTopic::new(&topic).config("cleanup_policy", "compact")).await?;
-    let (producer, registry) = (client.producer().build().await?, client.table(&topic).await?);
+    let producer = client.producer().build().await?;
+    let registry = client.table(&topic).await?;
 
     let entry = |name: &str| Record::to(&topic).key(format!("billing/{name}"));
     let start = |name| tokio::spawn(announce(producer.clone(), entry(name), format!("{name}.example:80")));

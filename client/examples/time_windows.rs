@@ -58,14 +58,18 @@ async fn run() -> Result<(), Box<dyn Error>> {
 async fn count(client: &Client, views: &str, counts: &str, last: Offset) -> Result<(), Box<dyn Error>> {
     let member = client.consumer().group(counts).subscribe([views]).start(Position::Start);
     let mut consumer = member.auto_commit(AutoCommit::Off, Duration::from_secs(5)).build().await?;
-    let (producer, mut windows) = (client.producer().build().await?, BTreeMap::<u32, Window>::new());
+    let producer = client.producer().build().await?;
+    let mut windows = BTreeMap::<u32, Window>::new();
     while let Some(record) = consumer.next().await.transpose()? {
-        let (partition, offset, minute) = (record.partition.get(), record.offset, record.timestamp_ms / 60_000);
+        let partition = record.partition.get();
+        let offset = record.offset;
+        let minute = record.timestamp_ms / 60_000;
         let window = windows.entry(partition).or_default();
         // After a rebalance, the partition resumes at the start of a window. This test needs offsets without gaps: with
         // transactions or compaction in the input, follow `Consumer::rebalances` instead.
         if window.last_offset.replace(offset).map(Offset::next) != Some(offset) {
-            (window.minute, window.counts) = (minute, BTreeMap::new());
+            window.minute = minute;
+            window.counts = BTreeMap::new();
         }
         if minute > window.minute {
             for (page, count) in std::mem::take(&mut window.counts) {

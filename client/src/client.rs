@@ -70,7 +70,8 @@ impl Client {
             age_max: Duration::from_secs(300),
             allow_auto_create_topics: true,
         };
-        let (addresses, connector) = (addresses.into(), Connector::default());
+        let addresses = addresses.into();
+        let connector = Connector::default();
         ClientBuilder {
             addresses,
             connection,

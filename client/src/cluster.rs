@@ -217,7 +217,8 @@ impl Cluster {
         R: Future<Output = Result<T, CallError>>,
     {
         let deadline = Instant::now() + self.request_timeout;
-        let (mut failures, mut obstacle) = (0, None);
+        let mut failures = 0;
+        let mut obstacle = None;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let Ok(result) = timeout(remaining, attempt(failures)).await else {

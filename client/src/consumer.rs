@@ -409,7 +409,8 @@ impl Consumer {
                         return Poll::Ready(Some(Ok(record)));
                     }
                     Some(Err(error)) => {
-                        let (slot, at) = (*slot, *next);
+                        let slot = *slot;
+                        let at = *next;
                         return Poll::Ready(Some(Err(self.undecodable(slot, at, error))));
                     }
                     None => {

@@ -88,7 +88,8 @@ pub fn consume(
     address: &str,
     mut requests: tokio::sync::mpsc::UnboundedReceiver<v1::ConsumeRequest>,
 ) -> BoxStream<'static, Result<v1::ConsumeResponse, CallError>> {
-    let (connections, address) = (client.cluster.connections.clone(), address.to_owned());
+    let connections = client.cluster.connections.clone();
+    let address = address.to_owned();
     let requests = stream::poll_fn(move |context| requests.poll_recv(context));
     let open = async move {
         let mut stub = QueuesClient::new(connections.channel(&address)?).max_decoding_message_size(usize::MAX);

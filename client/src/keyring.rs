@@ -94,7 +94,8 @@ impl Keyring {
     /// If the value has more than 256 GiB.
     pub fn encrypt(&self, record: Record) -> Record {
         let Some(value) = &record.value else { return record };
-        let ((header, cipher), nonce) = (&self.keys[0], random::<24>());
+        let (header, cipher) = &self.keys[0];
+        let nonce = random::<24>();
         let aad = context(header.as_bytes(), &record.topic, record.key.as_deref());
         let sealed =
             cipher.encrypt(&nonce.into(), Payload { msg: value, aad: &aad }).expect("the value is not that large");

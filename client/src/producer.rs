@@ -93,7 +93,8 @@ impl Producer {
         sending: SendSettings,
         max_block: Duration,
     ) -> Self {
-        let (batch_bytes, buffer_bytes) = (batches.batch_bytes as usize, batches.buffer_bytes);
+        let batch_bytes = batches.batch_bytes as usize;
+        let buffer_bytes = batches.buffer_bytes;
         let gathering = Arc::new(ProducerShared::new(batches, partitioner, !cluster.connections.is_embedded()));
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         cluster.spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
@@ -135,7 +136,8 @@ impl Producer {
         let trace = record.trace;
         #[cfg(feature = "opentelemetry")]
         let (trace, span) = SendSpan::start(&record.topic, trace);
-        let (topic, headers) = (record.topic.as_str(), record.borrowed_headers());
+        let topic = record.topic.as_str();
+        let headers = record.borrowed_headers();
         let record = record.borrowed(&headers);
         let bytes = record.buffered_bytes();
         let taken = match self.try_reserve(topic, bytes) {
@@ -295,7 +297,8 @@ impl Producer {
             Ok(room) => Ok(Ok(room)),
             Err(_) => timeout_at(deadline, self.gathering.room.acquire_many(permits)).await,
         };
-        let (buffer_bytes, waited) = (self.buffer_bytes, self.max_block);
+        let buffer_bytes = self.buffer_bytes;
+        let waited = self.max_block;
         let full = |_| SendError::BufferFull { topic: topic.name.clone(), buffer_bytes, waited };
         let room = room.map_err(full)?.map_err(|_| SendError::Closed)?;
         Ok((topic, room))

@@ -198,7 +198,8 @@ impl Record {
     /// Borrows the fields that are stored in a batch.
     #[inline]
     pub(crate) fn borrowed<'a>(&'a self, headers: &'a [RecordHeader<'a>]) -> RecordRef<'a> {
-        let (key, value) = (self.key.as_deref(), self.value.as_deref());
+        let key = self.key.as_deref();
+        let value = self.value.as_deref();
         RecordRef { partition: self.partition, key, value, headers, timestamp_ms: self.timestamp_ms }
     }
 }

@@ -158,7 +158,8 @@ impl Table {
     /// # Errors
     /// If the table is stale or has stopped.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<(Bytes, Bytes)>, TableError> {
-        let (prefix, state) = (prefix.as_ref(), self.follower.current()?);
+        let prefix = prefix.as_ref();
+        let state = self.follower.current()?;
         let entries = state.entries.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         let matching = entries.take_while(|(key, _)| key.starts_with(prefix));
         Ok(matching.map(|(key, entry)| (key.clone(), entry.value.clone())).collect())

@@ -104,7 +104,8 @@ impl<'a> Transaction<'a> {
     }
 
     async fn stage(&self, consumer: &Consumer) -> Result<(), CommitError> {
-        let (staged, cluster) = (consumer.stage().await?, &self.producer.records.cluster);
+        let staged = consumer.stage().await?;
+        let cluster = &self.producer.records.cluster;
         staged.check_complete(&self.producer.aborts)?;
         let (topic, partition) = cluster.coordinator(&staged.group_id).await.map_err(CommitError::Call)?;
         for request in staged.requests(&self.producer.current) {

@@ -65,14 +65,16 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Appends each line of a file as a record, in batches of ten. The key is the file's name, and a header holds the line
 /// number.
 fn append_lines(log: &mut Log, now_ms: i64, file: &Path, text: &[u8]) -> Result<(), Box<dyn Error>> {
-    let (from, key) = (log.writer.end_offset(), file.to_string_lossy());
+    let from = log.writer.end_offset();
+    let key = file.to_string_lossy();
     let lines = text.strip_suffix(b"\n").unwrap_or(text).split(|byte| *byte == b'\n');
     let lines: Vec<_> = (1..).map(|number: u64| number.to_string()).zip(lines).collect();
     for lines in lines.chunks(10) {
         let mut builder = BatchBuilder::new(Compression::Lz4);
         for (number, line) in lines {
             let headers = [RecordHeader { key: "line", value: Some(number.as_bytes()) }];
-            let (key, value) = (Some(key.as_bytes()), Some(*line));
+            let key = Some(key.as_bytes());
+            let value = Some(*line);
             builder.push(&NewRecord { timestamp: now_ms, key, value, headers: &headers })?;
         }
         // In a cluster, the leader assigns the offsets and Raft indexes.
@@ -91,8 +93,10 @@ fn append_lines(log: &mut Log, now_ms: i64, file: &Path, text: &[u8]) -> Result<
 
 /// Reads all records and prints the last one.
 fn read_back(log: &Log) -> Result<(), Box<dyn Error>> {
-    let (mut next, end) = (log.reader.log_start_offset(), log.reader.log_end_offset());
-    let (mut records, mut last) = (0_u64, None);
+    let mut next = log.reader.log_start_offset();
+    let end = log.reader.log_end_offset();
+    let mut records = 0_u64;
+    let mut last = None;
     while next < end {
         let read = log.reader.read(next, end, 1024 * 1024)?;
         for batch in &read.batches {

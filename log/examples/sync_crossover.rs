@@ -130,6 +130,8 @@ fn sync(files: &[Arc<dyn StorageFile>], filesystem: &dyn Filesystem, method: Met
 fn describe(mut times: Vec<Duration>) -> String {
     times.sort_unstable();
     let micros = |time: Option<&Duration>| time.map_or(0, Duration::as_micros);
-    let (median, smallest, largest) = (micros(times.get(times.len() / 2)), micros(times.first()), micros(times.last()));
+    let median = micros(times.get(times.len() / 2));
+    let smallest = micros(times.first());
+    let largest = micros(times.last());
     format!("{median} [{smallest} to {largest}]")
 }

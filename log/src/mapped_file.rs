@@ -114,7 +114,8 @@ impl Mapping for MappedFile {
         let Ok((start, len)) = self.locate(&range) else { return false };
         let page_bytes = page_size();
         let mut pages = [0; PAGES_ASKED];
-        let (mut at, end) = (start - start % page_bytes, start + len);
+        let mut at = start - start % page_bytes;
+        let end = start + len;
         while at < end {
             let part = (end - at).min(PAGES_ASKED * page_bytes);
             // SAFETY: the range starts on a page boundary of the mapping, which outlives this call, and ends within it.
@@ -171,7 +172,8 @@ fn install_sigbus_handler() -> (libc::sigaction, usize) {
     // SAFETY: all zeros is a valid `sigaction`: the default action with an empty mask. Both pointers are valid during
     // the call, and the handler has the signature that `SA_SIGINFO` demands. If the call fails, nothing changes.
     unsafe {
-        let (mut action, mut before): (libc::sigaction, libc::sigaction) = (mem::zeroed(), mem::zeroed());
+        let mut action: libc::sigaction = mem::zeroed();
+        let mut before: libc::sigaction = mem::zeroed();
         action.sa_sigaction = on_sigbus as *const () as usize;
         action.sa_flags = libc::SA_SIGINFO | libc::SA_ONSTACK;
         libc::sigaction(libc::SIGBUS, &raw const action, &raw mut before);

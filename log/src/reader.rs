@@ -366,8 +366,8 @@ impl LogReader {
             let view = self.shared.view.load();
             let outcome = read(&view, stable);
             let now = self.shared.view.load();
-            let (truncated, replaced) =
-                (now.truncations != view.truncations, !Arc::ptr_eq(&now.segments, &view.segments));
+            let truncated = now.truncations != view.truncations;
+            let replaced = !Arc::ptr_eq(&now.segments, &view.segments);
             match outcome {
                 // Only a truncation changes bytes and index entries that a read may be using.
                 Ok(found) if !truncated => return Ok(found),
@@ -400,7 +400,8 @@ fn frame_at_offset(
     offset: Offset,
     limit: Offset,
 ) -> Result<Option<FrameMeta>, ReadError> {
-    let (offset, limit) = (offset.max(view.log_start_offset), limit.min(view.end.offset));
+    let offset = offset.max(view.log_start_offset);
+    let limit = limit.min(view.end.offset);
     if offset >= limit {
         return Ok(None);
     }

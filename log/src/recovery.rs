@@ -268,7 +268,8 @@ impl Opening {
 
     /// Finishes a reset of the log that a crash interrupted.
     fn finish_reset(&self, checkpoint: Checkpoint, names: &mut Vec<SegmentName>) -> io::Result<Checkpoint> {
-        let (environment, dir) = (self.context.environment.as_ref(), &self.context.dir);
+        let environment = self.context.environment.as_ref();
+        let dir = &self.context.dir;
         let takeover = Takeover::read(&self.context)?;
         let takeover = takeover.filter(|takeover| takeover.start.base_index == checkpoint.raft_start);
         let (start, before) = match &takeover {

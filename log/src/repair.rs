@@ -117,7 +117,8 @@ impl Repair {
         if (found.next_index, found.next_offset) != (self.end.next_index, self.end.next_offset) {
             return Err(RepairError::OtherEntry { index: found.next_index });
         }
-        let (name, summary) = (self.damaged.name, self.writing.finish(None)?);
+        let name = self.damaged.name;
+        let summary = self.writing.finish(None)?;
         Ok(RepairedSegment { output: Output { sources: vec![self.damaged], name, summary }, _turn: self.turn })
     }
 }

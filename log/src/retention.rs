@@ -176,7 +176,8 @@ impl LogReader {
             }
             first_ms => first_ms,
         };
-        let (end_offset, log_bytes) = (view.end.offset, view.end.active_bytes);
+        let end_offset = view.end.offset;
+        let log_bytes = view.end.active_bytes;
         ActiveSegment { base_offset, end_offset, first_append_time_ms, is_ahead, log_bytes }
     }
 

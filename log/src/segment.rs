@@ -53,7 +53,8 @@ impl SegmentContext {
 
     /// Returns the summary of a sealed segment from its offset index. `None` if the index has no valid header.
     pub(crate) fn sealed_summary(&self, name: SegmentName) -> io::Result<Option<SegmentSummary>> {
-        let (environment, path) = (self.environment.as_ref(), self.path(name, OFFSET_INDEX_ENDING));
+        let environment = self.environment.as_ref();
+        let path = self.path(name, OFFSET_INDEX_ENDING);
         let header = open_header(environment, &path, IndexKind::Offset, self.identity, name, OpenMode::Read)?;
         Ok(header.map(|(_, header)| header.summary))
     }

@@ -117,7 +117,8 @@ fn decode(kind: SmallFileKind, bytes: &[u8]) -> Result<&[u8], SmallFileFault> {
     let length = SmallFileFault::Length { len_bytes: bytes.len() as u64 };
     let (covered, crc) = bytes.split_last_chunk::<CRC_BYTES>().ok_or_else(|| length.clone())?;
     let (header, payload) = covered.split_first_chunk::<HEADER_BYTES>().ok_or_else(|| length.clone())?;
-    let (stored, computed) = (u32::from_le_bytes(*crc), crc32fast::hash(covered));
+    let stored = u32::from_le_bytes(*crc);
+    let computed = crc32fast::hash(covered);
     if stored != computed {
         return Err(SmallFileFault::Checksum { stored, computed });
     }

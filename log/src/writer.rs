@@ -300,7 +300,8 @@ impl LogWriter {
     }
 
     fn pending_sync(&self) -> PendingSync {
-        let (file, end_bytes) = (Arc::clone(&self.active.file), self.active.tail.position_bytes);
+        let file = Arc::clone(&self.active.file);
+        let end_bytes = self.active.tail.position_bytes;
         PendingSync { file, end_index: self.end_index(), end_bytes, truncations: self.truncations }
     }
 
@@ -626,7 +627,8 @@ impl ActiveSegment {
         name: SegmentName,
         config: &LogConfig,
     ) -> Arc<Segment> {
-        let (file, indexes) = (Arc::clone(&self.file), Arc::clone(&self.indexes));
+        let file = Arc::clone(&self.file);
+        let indexes = Arc::clone(&self.indexes);
         Arc::new(Segment::active(Arc::clone(context), name, file, indexes, config.segment_bytes))
     }
 

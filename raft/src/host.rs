@@ -298,7 +298,8 @@ impl Host {
         async move {
             let me = self.me.identity;
             self.keep_metadata().await?;
-            let (replica, config) = (metadata_replica(me.broker_id, me.directory_id), LogConfig::default());
+            let replica = metadata_replica(me.broker_id, me.directory_id);
+            let config = LogConfig::default();
             let founding = Bootstrap::alone(replica);
             let parts = self.open_log(METADATA_LOG, replica, founding, config, Durability::Synced).await?;
             let forced = replica::force_single_member(parts).await.map_err(OpenGroupError::Io);
@@ -386,7 +387,8 @@ impl Host {
     pub async fn remove_topic(&self, topic_id: TopicId) -> Result<(), HostError> {
         self.remove_truncated_records(topic_id).await?;
         let remembered = self.hard_states.partition_count(topic_id);
-        let (environment, dir) = (Arc::clone(&self.environment), self.dir.path().to_owned());
+        let environment = Arc::clone(&self.environment);
+        let dir = self.dir.path().to_owned();
         let identity = move |partition| LogIdentity { topic_id, partition: PartitionId::new(partition) };
         let count = move || {
             let mut count = 0;
@@ -461,7 +463,8 @@ impl Host {
             // Remove the identity last. After a crash before that step, the broker restarts with the same cluster ID
             // and no metadata.
             self.remove_group(METADATA_LOG).await?;
-            let (environment, dir) = (Arc::clone(&self.environment), self.dir.path().to_owned());
+            let environment = Arc::clone(&self.environment);
+            let dir = self.dir.path().to_owned();
             let forget = move || -> io::Result<()> {
                 AddressBook::remove(environment.as_ref(), &dir)?;
                 DirectoryIdentity::remove(environment.as_ref(), &dir)

@@ -82,7 +82,9 @@ impl MetadataGroup {
     /// # Errors
     /// See [`Replica::open`].
     pub(crate) async fn open(parts: ReplicaParts) -> Result<Self, OpenGroupError> {
-        let (peers, leadership, mut view) = (parts.peers.clone(), parts.leadership.clone(), None);
+        let peers = parts.peers.clone();
+        let leadership = parts.leadership.clone();
+        let mut view = None;
         let replica = Arc::new(Mutex::new(open_replica(parts, &mut view).await?));
         let local = LocalMetadata { replica, view: view.ok_or(OpenGroupError::OtherKind)?, leadership };
         peers.set_metadata(Some(Arc::new(local.clone())));
@@ -142,7 +144,9 @@ impl MetadataGroup {
         async move {
             let bytes = command.encode().map_err(ProposeError::TooLarge)?;
             let deadline = Instant::now() + PROPOSE_TIMEOUT;
-            let (mut ask, mut refusal, mut leaderships) = (None, None, self.leadership());
+            let mut ask = None;
+            let mut refusal = None;
+            let mut leaderships = self.leadership();
             loop {
                 self.check_welcome()?;
                 let leadership = *leaderships.borrow_and_update();
@@ -302,7 +306,8 @@ impl MetadataGroup {
         let replica = self.local.replica();
         let me = replica.id;
         let choose = |members: &Members| {
-            let (mut absences, now) = (self.absences.lock(), Instant::now());
+            let mut absences = self.absences.lock();
+            let now = Instant::now();
             absences.retain(|id, _| wanted.contains(id));
             let mut candidates = Vec::with_capacity(wanted.len());
             for (&id, (_, broker)) in wanted.iter().zip(state.brokers()) {

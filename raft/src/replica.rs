@@ -219,7 +219,9 @@ impl Replica {
         let files = parts.state_files().await.map_err(OpenGroupError::Io)?;
         let purged = parts.hard_states.get(parts.identity).purged.map(|mark| mark.index);
         let stored = newest_state(files.clone(), parts.reader.end_index(), purged).await?;
-        let (identity, replica, peers) = (parts.identity, parts.replica, parts.peers);
+        let identity = parts.identity;
+        let replica = parts.replica;
+        let peers = parts.peers;
         let log = ReplicaLog::new(identity, parts.reader, parts.handle, parts.durability, parts.tail_budget);
         stored.as_ref().map_or(Ok(()), |stored| resume_after(&log, stored))?;
         let (applied, content) = stored.map(|stored| ((stored.applied, stored.membership), stored.content)).unzip();
@@ -241,12 +243,7 @@ impl Replica {
         let is_preferred = begun.map_err(OpenGroupError::Io)?;
         let first_term = parts.hard_states.get(identity).vote.map_or(0, |vote| vote.term.get());
         repair::watch_over(&log, &peers);
-        let network = GroupNetwork { peers: peers.clone(), log: Arc::clone(&log) };
-        let raft = Raft::new(replica, Arc::new(group_config()?), network, store, state).await;
-        let raft = raft.map_err(|error| match log.repair.is(Health::DamagedAtOpening) {
-            true => OpenGroupError::Damaged,
-            false => OpenGroupError::Raft(error.to_string()),
-        })?;
+        let raft = start_raft(replica, &peers, &log, store, state).await?;
         let open = Open {
             replica,
             raft,
@@ -582,6 +579,22 @@ async fn standing_state(
     let newest = newest.map_or(purged, |(applied, _)| RaftIndex::new(applied.index()));
     let intact = blocking(move || files.first_intact(purged..newest)).await.flatten().map_err(OpenGroupError::Io)?;
     Ok(intact.or(Some(newest)))
+}
+
+/// Starts openraft for a replica. It reads the log at its start, so a failure may be due to damage there.
+async fn start_raft(
+    replica: ReplicaId,
+    peers: &Peers,
+    log: &Arc<ReplicaLog>,
+    store: LogStore,
+    state: GroupState,
+) -> Result<RaftHandle, OpenGroupError> {
+    let network = GroupNetwork { peers: peers.clone(), log: Arc::clone(log) };
+    let raft = Raft::new(replica, Arc::new(group_config()?), network, store, state).await;
+    raft.map_err(|error| match log.repair.is(Health::DamagedAtOpening) {
+        true => OpenGroupError::Damaged,
+        false => OpenGroupError::Raft(error.to_string()),
+    })
 }
 
 fn group_config() -> Result<Config, OpenGroupError> {

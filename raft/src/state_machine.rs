@@ -132,7 +132,8 @@ impl GroupState {
         }
         self.publish().await?;
         for (responder, log_id, outcome) in answers {
-            let (term, index) = (RaftTerm::new(**log_id.committed_leader_id()), RaftIndex::new(log_id.index()));
+            let term = RaftTerm::new(**log_id.committed_leader_id());
+            let index = RaftIndex::new(log_id.index());
             responder.send(Applied { term, index, outcome });
         }
         Ok(())
@@ -331,7 +332,8 @@ impl RaftStateMachine<TypeConfig> for GroupState {
         let files = self.files.clone();
         blocking(move || files.write(index, &bytes)).await??;
         *self.chosen_snapshot.lock() = Some(index);
-        (self.applied, self.membership) = (Some(state.applied), state.membership);
+        self.applied = Some(state.applied);
+        self.membership = state.membership;
         self.log.history.note_snapshot(state.applied, &state.terms);
         let next_offset = state.content.next_offset();
         self.log.note_restart(RaftIndex::new(index.get() + 1), next_offset);

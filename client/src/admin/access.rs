@@ -226,7 +226,8 @@ impl Admin {
     /// # Errors
     /// If the caller is not authorized, or the broker does not answer.
     pub async fn security_warnings(&self, broker: BrokerId) -> Result<Vec<String>, AdminError> {
-        let (subject, request) = (Subject::Broker(broker), v1::DescribeAccessRequest {});
+        let subject = Subject::Broker(broker);
+        let request = v1::DescribeAccessRequest {};
         let read = |answer: v1::DescribeAccessResponse| Ok(answer.warnings);
         self.about(subject, Target::Broker(broker), security_client::DESCRIBE_ACCESS, request, read).await
     }

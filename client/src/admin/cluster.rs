@@ -214,7 +214,8 @@ impl Admin {
         let request = v1::UpgradeClusterRequest {};
         self.about(Subject::Cluster, Target::Any, admin_client::UPGRADE_CLUSTER, request, |answer| {
             done(answer.error)?;
-            let (previous_version, version) = (answer.previous_cluster_version, answer.cluster_version);
+            let previous_version = answer.previous_cluster_version;
+            let version = answer.cluster_version;
             Ok(ClusterUpgrade { previous_version, version })
         })
         .await

@@ -62,7 +62,8 @@ impl From<v1::Config> for ConfigEntry {
             v1::ConfigSource::Topic => ConfigSource::Topic,
             v1::ConfigSource::Unspecified => ConfigSource::Unknown,
         };
-        let (read_only, sensitive) = (config.read_only, config.sensitive);
+        let read_only = config.read_only;
+        let sensitive = config.sensitive;
         Self { key: config.key, value: config.value, source, read_only, sensitive }
     }
 }

@@ -184,7 +184,8 @@ fn read_range(listed: &[Listed]) -> Result<(OffsetRange, Option<i64>), AdminErro
 
 /// Returns the error for an offset beyond the log end.
 fn beyond_end(topic: &str, partition: u32, offset: Offset, log: OffsetRange) -> Result<AdminError, AdminError> {
-    let (topic, partition) = (topic_name(topic)?, PartitionId::new(partition));
+    let topic = topic_name(topic)?;
+    let partition = PartitionId::new(partition);
     let error = BrokerError::out_of_range(offset, log);
     Ok(AdminError::Refused { subject: Subject::Partition(topic, partition), error })
 }

@@ -191,7 +191,8 @@ impl Admin {
         let request = v1::ListTopicsRequest { include_internal };
         self.about(Subject::Cluster, Target::Any, admin_client::LIST_TOPICS, request, |answer| {
             let listed = answer.topics.into_iter().map(|topic| {
-                let (name, id) = (name_of(&topic.name)?, api::topic_id("topics.topic_id", &topic.topic_id)?);
+                let name = name_of(&topic.name)?;
+                let id = api::topic_id("topics.topic_id", &topic.topic_id)?;
                 let v1::TopicListing { internal, partition_count, replication_factor, .. } = topic;
                 Ok(TopicListing { name, id, internal, partition_count, replication_factor })
             });

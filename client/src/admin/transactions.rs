@@ -107,7 +107,8 @@ impl Admin {
         loop {
             let mut listed = BTreeMap::new();
             for broker in coordinators.values().copied().collect::<BTreeSet<_>>() {
-                let (subject, target) = (Subject::Broker(broker), Target::Broker(broker));
+                let subject = Subject::Broker(broker);
+                let target = Target::Broker(broker);
                 let request = v1::ListTransactionsRequest { transactional_id: None };
                 let answer = self.about(subject, target, transactions_client::LIST_TRANSACTIONS, request, Ok).await?;
                 listed.extend(answer.transactions.into_iter().map(described).map(|it| (it.id.clone(), it)));
@@ -156,7 +157,8 @@ impl Admin {
     /// # Errors
     /// If the partition does not exist, or its leader does not answer.
     pub async fn open_transactions(&self, topic: &str, partition: u32) -> Result<Vec<OpenTransaction>, AdminError> {
-        let (name, number) = (topic_name(topic)?, PartitionId::new(partition));
+        let name = topic_name(topic)?;
+        let number = PartitionId::new(partition);
         let request = v1::ListOpenTransactionsRequest { topic: Some(topic_ref(&name)), partition };
         self.list_open(Subject::Partition(name.clone(), number), Target::Leader(&name, number), request).await
     }
@@ -181,10 +183,12 @@ impl Admin {
         producer_id: u64,
         commit: bool,
     ) -> Result<(), AdminError> {
-        let (name, number) = (topic_name(topic)?, PartitionId::new(partition));
+        let name = topic_name(topic)?;
+        let number = PartitionId::new(partition);
         let request =
             v1::EndOrphanedTransactionRequest { topic: Some(topic_ref(&name)), partition, producer_id, commit };
-        let (subject, target) = (Subject::Partition(name.clone(), number), Target::Leader(&name, number));
+        let subject = Subject::Partition(name.clone(), number);
+        let target = Target::Leader(&name, number);
         self.about(subject, target, transactions_client::END_ORPHANED_TRANSACTION, request, |_| Ok(())).await
     }
 

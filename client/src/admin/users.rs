@@ -156,7 +156,8 @@ impl Admin {
         self.about(Subject::Cluster, Target::Any, security_client::LIST_USERS, v1::ListUsersRequest {}, |answer| {
             let listed = |user: v1::User| {
                 let v1::User { name, roles, enabled: is_enabled, has_password, certificate_names, rules, quota } = user;
-                let (rules, quota) = (received(&rules)?, quota.map(Into::into));
+                let rules = received(&rules)?;
+                let quota = quota.map(Into::into);
                 Ok(UserListing { name, roles, is_enabled, has_password, certificate_names, rules, quota })
             };
             let users = answer.users.into_iter().map(listed).collect::<Result<_, Refusal>>()?;

@@ -333,7 +333,8 @@ impl RefreshTask {
             all_topics: false,
             allow_auto_topic_creation: self.settings.allow_auto_create_topics && combined.may_create,
         };
-        let (mut failed, mut foreign) = (None, None);
+        let mut failed = None;
+        let mut foreign = None;
         let mut candidates = self.candidates(combined.is_urgent);
         if let Some(place) = candidates.iter().position(|address| combined.preferred.as_deref() == Some(address)) {
             let preferred = candidates.remove(place);

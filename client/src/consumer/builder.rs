@@ -180,7 +180,8 @@ impl ConsumerBuilder {
     /// Sets what is committed automatically, and how often. Default: `AutoCommit::Taken`, every second. With `Taken`, a
     /// record counts as processed once the application asks for the next one.
     pub const fn auto_commit(mut self, auto_commit: AutoCommit, interval: Duration) -> Self {
-        (self.auto_commit, self.auto_commit_interval) = (auto_commit, interval);
+        self.auto_commit = auto_commit;
+        self.auto_commit_interval = interval;
         self
     }
 
@@ -279,7 +280,8 @@ impl ConsumerBuilder {
         let mut assignments = Vec::with_capacity(self.assigned.len());
         for assigned in &self.assigned {
             let assignment = check(&self.cluster, assigned, deadline).await?;
-            let (topic, partition) = (TopicName::clone(&assignment.topic), assignment.partition);
+            let topic = TopicName::clone(&assignment.topic);
+            let partition = assignment.partition;
             if !seen.insert((topic.clone(), partition)) {
                 return Err(ConsumerConfigError::AssignedTwice { topic, partition });
             }
@@ -379,7 +381,8 @@ async fn check(
     (topic, partition, start, end): &Assigned,
     deadline: Instant,
 ) -> Result<Assignment, ConsumerConfigError> {
-    let (topic, start) = (topic_name(topic)?, (*start).into());
+    let topic = topic_name(topic)?;
+    let start = (*start).into();
     for (name, offset) in [("position", offset_of(start)), ("end_offset", *end)] {
         in_range(name, offset.map_or(0, Offset::get), 0, Offset::MAX.get())?;
     }
@@ -388,7 +391,8 @@ async fn check(
     if is_missing && cluster.settings.metadata.allow_auto_create_topics {
         crate::events::assigned_topic_missing(&topic);
     }
-    let (partition, partition_count) = (PartitionId::new(*partition), known.partitions.len());
+    let partition = PartitionId::new(*partition);
+    let partition_count = known.partitions.len();
     if partition.get() as usize >= partition_count {
         return Err(ConsumerConfigError::Partition { topic, partition, partition_count });
     }

@@ -91,7 +91,8 @@ impl ConsumerShared {
         if state.is_closed {
             return;
         }
-        (state.is_closed, state.failure) = (true, Some(error));
+        state.is_closed = true;
+        state.failure = Some(error);
         wake_reader(state);
         self.wake.notify_one();
     }

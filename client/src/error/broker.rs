@@ -202,7 +202,8 @@ impl BrokerError {
 
 impl From<v1::Error> for BrokerError {
     fn from(error: v1::Error) -> Self {
-        let (code, code_number) = (error.known_code(), error.code);
+        let code = error.known_code();
+        let code_number = error.code;
         let details = Details {
             leader: error.leader.map(|leader| Leader {
                 broker: BrokerId::new(leader.broker_id),

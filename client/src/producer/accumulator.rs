@@ -412,7 +412,8 @@ impl BatchSettings {
         record: &NewRecord<'_>,
         reserve_bytes: u32,
     ) -> Result<BatchBuilder, SendError> {
-        let (limit, batch_bytes_max) = ("batch_bytes_max", self.batch_bytes_max);
+        let limit = "batch_bytes_max";
+        let batch_bytes_max = self.batch_bytes_max;
         let mut bytes = u64::from(batch_bytes_max) + 1;
         for limit in [self.batch_bytes, batch_bytes_max] {
             let mut builder = BatchBuilder::new(self.compression).batch_bytes_max(limit).reserve(reserve_bytes);

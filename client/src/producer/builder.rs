@@ -84,7 +84,8 @@ impl ProducerBuilder {
             waits_for_room: true,
             outlasts_full_disks: false,
         };
-        let (max_block, partitioning) = (Duration::from_secs(60), Partitioning::KeyHash);
+        let max_block = Duration::from_secs(60);
+        let partitioning = Partitioning::KeyHash;
         Self { cluster, batches, sending, max_block, partitioning, sends_by_id: false }
     }
 

@@ -115,11 +115,14 @@ impl Producer {
         records: &[RecordRef<'_>],
         room: SemaphorePermit<'_>,
     ) -> Result<Delivery, SendError> {
-        let (name, partition_count, bytes) = (&topic.name, topic.partition_count(), room.num_permits());
+        let name = &topic.name;
+        let partition_count = topic.partition_count();
+        let bytes = room.num_permits();
         if partition.get() >= partition_count {
             return Err(SendError::Partition { topic: name.clone(), partition, partition_count });
         }
-        let (settings, now_ms) = (self.gathering.state.lock().accumulator.settings, wall_clock_ms());
+        let settings = self.gathering.state.lock().accumulator.settings;
+        let now_ms = wall_clock_ms();
         let mut builder = BatchBuilder::new(settings.compression).batch_bytes_max(settings.batch_bytes_max);
         for RecordRef { key, value, headers, timestamp_ms, .. } in records.iter().copied() {
             let record = NewRecord { timestamp: timestamp_ms.unwrap_or(now_ms), key, value, headers };
@@ -135,7 +138,8 @@ impl Producer {
         if state.is_closed {
             return Err(SendError::Closed);
         }
-        let (delivery, slot) = (deliveries.join(name, partition, now_ms), state.accumulator.slot(name, partition));
+        let delivery = deliveries.join(name, partition, now_ms);
+        let slot = state.accumulator.slot(name, partition);
         state.accumulator.append_conditional(slot, (builder, bytes), expected, deliveries, self.gathering.now());
         drop(state);
         room.forget();

@@ -227,7 +227,9 @@ impl BatchDeliveries {
     /// Adds a delivery for the next record. All records of a batch have the same partition.
     pub(super) fn join(&mut self, topic: &TopicName, partition: PartitionId, timestamp_ms: i64) -> Delivery {
         let outcome = self.outcome.get_or_insert_with(|| {
-            let (result, wakers, dropped) = (OnceLock::new(), Mutex::default(), Mutex::new(Dropped::Counted(0)));
+            let result = OnceLock::new();
+            let wakers = Mutex::default();
+            let dropped = Mutex::new(Dropped::Counted(0));
             Arc::new(BatchOutcome { topic: topic.clone(), partition, result, wakers, dropped })
         });
         let place = self.records;

@@ -114,7 +114,8 @@ impl<T: Default> Dispatcher<T> {
         accumulator: &mut Accumulator<T>,
         round: &mut Round<'_, T>,
     ) -> Vec<GatheredBatch<T>> {
-        let (settings, mut gathered) = (self.settings, Vec::new());
+        let settings = self.settings;
+        let mut gathered = Vec::new();
         for slot in accumulator.free_replaced(|slot| self.windows.contains_key(slot)) {
             self.idle.remove(&slot);
         }
@@ -240,7 +241,8 @@ impl<T: Default> Dispatcher<T> {
             if !request.is_empty() && request_bytes.saturating_add(next_bytes) > settings.request_bytes {
                 return;
             }
-            let (correlation_id, partition) = (self.next_correlation, window.partition.get());
+            let correlation_id = self.next_correlation;
+            let partition = window.partition.get();
             window.broker = Some(route.broker);
             let Some(batch) = window.send(round.now, stream, correlation_id) else { return };
             self.next_correlation += 1;
@@ -296,7 +298,8 @@ impl<T: Default> Dispatcher<T> {
     ) -> (BTreeSet<TopicName>, Vec<Completion<T>>) {
         let is_on = |window: &Window<T>| window.stream == Some(stream);
         self.by_correlation.retain(|_, slot| !self.windows.get(slot).is_some_and(|window| is_on(window)));
-        let (mut topics, mut done) = (BTreeSet::new(), Vec::new());
+        let mut topics = BTreeSet::new();
+        let mut done = Vec::new();
         for window in self.windows.values_mut().filter(|window| is_on(window)) {
             topics.insert(window.topic.clone());
             done.extend(window.stream_lost(error, moment, self.settings.backoff));
@@ -341,7 +344,8 @@ impl<T: Default> Dispatcher<T> {
     /// Makes the next batches part of a transaction. The caller has discarded all earlier ones.
     pub(super) fn begin(&mut self, transactional_id: String, id: ProducerId, epoch: ProducerEpoch) {
         debug_assert!(self.windows.is_empty() && self.idle.is_empty(), "sequences start at 0");
-        (self.transactional_id, self.identity) = (Some(transactional_id), Some((id, epoch)));
+        self.transactional_id = Some(transactional_id);
+        self.identity = Some((id, epoch));
     }
 
     /// Fails all batches, and forgets the sequences. Acks for the batches in flight will be ignored.

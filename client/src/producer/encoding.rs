@@ -16,14 +16,16 @@ const HELPED_BYTES_MIN: usize = 64 * 1024;
 /// Encodes batches on up to `at_once` processors. Returns them in the same order.
 pub(super) async fn encode<T: Send + 'static>(gathered: Vec<GatheredBatch<T>>, at_once: usize) -> Vec<Encoded<T>> {
     let bytes: usize = gathered.iter().map(|batch| batch.buffered_bytes).sum();
-    let (count, helpers) = (gathered.len(), at_once.min(gathered.len()).saturating_sub(1));
+    let count = gathered.len();
+    let helpers = at_once.min(gathered.len()).saturating_sub(1);
     if helpers == 0 || bytes < HELPED_BYTES_MIN {
         return gathered.into_iter().map(GatheredBatch::encode).collect();
     }
     let waiting = Arc::new(Mutex::new(gathered.into_iter().enumerate()));
     let (sender, mut helped) = mpsc::channel(count);
     for _ in 0..helpers {
-        let (waiting, sender) = (Arc::clone(&waiting), sender.clone());
+        let waiting = Arc::clone(&waiting);
+        let sender = sender.clone();
         // The channel has room for all batches. Sending fails only if the producer is gone.
         spawn_blocking(move || encode_waiting(&waiting, |encoded| drop(sender.try_send(encoded))));
     }

@@ -52,8 +52,10 @@ impl ProduceStreams {
     }
 
     fn start(&mut self, route: &Route) -> StreamId {
-        let (connections, gathering) = (Arc::clone(&self.connections), Arc::clone(&self.gathering));
-        let (events, address) = (self.events.clone(), Arc::clone(&route.address));
+        let connections = Arc::clone(&self.connections);
+        let gathering = Arc::clone(&self.gathering);
+        let events = self.events.clone();
+        let address = Arc::clone(&route.address);
         // If the broker's address has changed, the old stream need not be aborted: it ends after its last request.
         let (id, _) = self.open.start(route, |id, queue| async move {
             let ended = run(&connections, &address, queue, gathering, &events).await;

@@ -22,7 +22,8 @@ impl SendSpan {
     /// The span's parent is `parent_context` if given, and otherwise the application's current span.
     pub(super) fn start(topic: &str, parent_context: Option<TraceContext>) -> (Option<TraceContext>, Option<Self>) {
         let parent = parent_context.map_or_else(Context::current, |context| {
-            let (trace_id, span_id) = (TraceId::from_bytes(context.trace_id), SpanId::from_bytes(context.span_id));
+            let trace_id = TraceId::from_bytes(context.trace_id);
+            let span_id = SpanId::from_bytes(context.span_id);
             let flags = if context.is_sampled { TraceFlags::SAMPLED } else { TraceFlags::default() };
             let context = SpanContext::new(trace_id, span_id, flags, true, TraceState::default());
             Context::new().with_remote_span_context(context)

@@ -98,7 +98,9 @@ impl ProducerShared {
         if state.is_closed {
             return Err(SendError::Closed);
         }
-        let (mut last, mut accepted_bytes, mut wakes) = (None, 0, false);
+        let mut last = None;
+        let mut accepted_bytes = 0;
+        let mut wakes = false;
         let appended = records.iter().try_for_each(|record| {
             let bytes = record.buffered_bytes();
             let partition = state.partition(topic, record, bytes)?;

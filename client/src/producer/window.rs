@@ -171,7 +171,8 @@ impl<T: Default> Window<T> {
             self.place = Some((id, epoch, sequence.advanced_by(count)));
         }
         debug_assert!(self.in_flight.is_empty() || self.stream == Some(stream), "one stream at a time");
-        (batch.sent_at, batch.correlation) = (now, correlation);
+        batch.sent_at = now;
+        batch.correlation = correlation;
         self.stream = Some(stream);
         self.in_flight.push_back(batch);
         self.in_flight.back()
@@ -218,7 +219,8 @@ impl<T: Default> Window<T> {
     ) -> Option<Completion<T>> {
         let is_oldest = self.to_send.front().is_none_or(|waiting| batch.number < waiting.number);
         let retry_after = error.requested_delay(self.failures + 1);
-        let (topic, partition) = (self.topic.clone(), self.partition);
+        let topic = self.topic.clone();
+        let partition = self.partition;
         let may_be_stored = batch.may_be_stored;
         let failure = ProduceError::Refused { topic, partition, error: error.clone(), may_be_stored };
         let is_full = matches!(error.code, Some(ErrorCode::QueueStateFull | ErrorCode::DiskFull));
@@ -286,7 +288,8 @@ impl<T: Default> Window<T> {
 
     /// Handles the loss of the stream: the outcome of all batches in flight is unknown.
     pub(super) fn stream_lost(&mut self, error: &CallError, moment: Moment, backoff: Backoff) -> Vec<Completion<T>> {
-        let (topic, partition) = (self.topic.clone(), self.partition);
+        let topic = self.topic.clone();
+        let partition = self.partition;
         self.last_failure = Some(ProduceError::Call { topic, partition, error: error.clone() });
         let mut done = Vec::new();
         for mut batch in std::mem::take(&mut self.in_flight) {
@@ -320,7 +323,8 @@ impl<T: Default> Window<T> {
         for batch in &mut self.in_flight {
             if batch.created_at <= deadline && !batch.is_abandoned {
                 batch.is_abandoned = true;
-                let (tokens, buffered_bytes) = (std::mem::take(&mut batch.tokens), batch.buffered_bytes);
+                let tokens = std::mem::take(&mut batch.tokens);
+                let buffered_bytes = batch.buffered_bytes;
                 batch.buffered_bytes = 0;
                 done.push(Completion { tokens, buffered_bytes, result: Err(error.clone()) });
             }
@@ -373,7 +377,8 @@ impl<T: Default> Window<T> {
         for batch in &mut self.to_send {
             batch.stamp = None;
         }
-        let (topic, partition) = (&self.topic, self.partition);
+        let topic = &self.topic;
+        let partition = self.partition;
         let failed =
             |batch: Batch<T>| batch.finished(Err(ProduceError::OutcomeUnknown { topic: topic.clone(), partition }));
         unknown.into_iter().map(failed).collect()

@@ -12,7 +12,8 @@ pub(super) fn binding_filter(pattern: &str) -> String {
         _ if !words.iter().any(|word| matches!(*word, "*" | "#")) => return format!("key == {}", quoted(pattern)),
         _ => {}
     }
-    let (mut regex, mut separator) = ("^".to_owned(), "");
+    let mut regex = "^".to_owned();
+    let mut separator = "";
     for word in words {
         if word == "#" {
             regex.push_str(if separator.is_empty() { r"([^.]*\.)*" } else { r"(\.[^.]*)*" });

@@ -161,7 +161,8 @@ impl QueueBuilder {
     }
 
     async fn set_start(&mut self) -> Result<(), QueueError> {
-        let (Some(start), Some(topic)) = (self.start.take(), &self.topic) else { return Ok(()) };
+        let Some(start) = self.start.take() else { return Ok(()) };
+        let Some(topic) = &self.topic else { return Ok(()) };
         let admin = Admin::new(Arc::clone(&self.cluster));
         match start {
             QueueStart::Earliest => self.request.set_start(v1::QueueStart::Earliest),

@@ -110,7 +110,8 @@ impl QueueConsumerBuilder {
     pub fn build(self) -> QueueConsumer {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (sender, deliveries) = mpsc::unbounded_channel();
-        let (member_id, prefetch) = (self.settings.member_id.clone(), self.settings.prefetch);
+        let member_id = self.settings.member_id.clone();
+        let prefetch = self.settings.prefetch;
         let mut queue = self.queue;
         let cluster = queue.cluster.for_sessions(&queue.topic);
         queue.cluster = Arc::clone(&cluster);

@@ -52,7 +52,8 @@ impl TaskLimits {
             let is_valid = |ms| ms >= TIME_MS_MIN || now_ms < TIME_MS_MIN;
             number(record, header, "a time in milliseconds since 1970, as decimal text", is_valid)
         };
-        let (due_ms, expires_ms) = (time(DELIVER_AT)?.map_or(now_ms, |ms| ms.max(now_ms)), time(EXPIRES_AT)?);
+        let due_ms = time(DELIVER_AT)?.map_or(now_ms, |ms| ms.max(now_ms));
+        let expires_ms = time(EXPIRES_AT)?;
         if self.has_priority {
             number(record, PRIORITY, "a number from 0 to 9", |number| (0..=PRIORITY_MAX.into()).contains(&number))?;
         }

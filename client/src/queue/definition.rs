@@ -125,7 +125,8 @@ impl Queue {
     /// # Errors
     /// If the queue has another dead-letter topic, the cluster version is below 3, or the call fails.
     pub async fn attach_dead_letter_topic(&self, topic: &str) -> Result<Self, QueueError> {
-        let (name, dead_letter_topic) = (self.name().to_owned(), Some(topic.to_owned()));
+        let name = self.name().to_owned();
+        let dead_letter_topic = Some(topic.to_owned());
         let request =
             v1::PutQueueRequest { name, dead_letter_topic, attach_dead_letter_topic: true, ..Default::default() };
         let queue = self.cluster.call(Target::Any, queues_client::PUT_QUEUE, request).await?.queue.unwrap_or_default();

@@ -205,7 +205,8 @@ impl QueueError {
 
 /// Formats a duration in the largest unit of which it has at least two.
 fn rounded(time: Duration) -> String {
-    let (seconds, units) = (time.as_secs_f64(), [(86_400.0, "days"), (3_600.0, "hours"), (60.0, "minutes")]);
+    let seconds = time.as_secs_f64();
+    let units = [(86_400.0, "days"), (3_600.0, "hours"), (60.0, "minutes")];
     let (size, unit) = units.into_iter().find(|(size, _)| seconds >= 2.0 * size).unwrap_or((1.0, "s"));
     format!("{} {unit}", (seconds / size * 10.0).round() / 10.0)
 }

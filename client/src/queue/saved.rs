@@ -47,13 +47,16 @@ impl Queue {
     /// # Errors
     /// If the queue is deleted, the broker is older than 0.3.0, or a call fails.
     pub async fn export_state(&self, partition: u32) -> Result<DeliveryState, QueueError> {
-        let (leader, mut state) = (self.leader(partition).await?, DeliveryState::default());
-        let (mut next_offset, mut read_offset) = (Some(0), None);
+        let leader = self.leader(partition).await?;
+        let mut state = DeliveryState::default();
+        let mut next_offset = Some(0);
+        let mut read_offset = None;
         while let Some(from_offset) = next_offset {
             let request = v1::ExportQueueRequest { queue: self.name().to_owned(), partition, from_offset, read_offset };
             let page = self.cluster.call(leader, queues_client::EXPORT_QUEUE, request).await?;
-            (next_offset, read_offset, state.read_offset) =
-                (page.next_offset, Some(page.read_offset), page.read_offset);
+            next_offset = page.next_offset;
+            read_offset = Some(page.read_offset);
+            state.read_offset = page.read_offset;
             for v1::SavedRecord { offset, is_settled, attempts, due_ms, is_reset } in page.records {
                 state.records.push(SavedRecord { offset, is_settled, attempts, due_ms, is_reset });
             }

@@ -98,7 +98,8 @@ impl Queue {
 fn listing(listed: v1::ScheduleListing) -> ScheduleListing {
     let v1::ScheduleListing { schedule, next_ms, last_ms, owner, suspension } = listed;
     let v1::Schedule { name, cron, time_zone, task } = schedule.unwrap_or_default();
-    let (has_task, v1::Record { key, value, headers, .. }) = (task.is_some(), task.unwrap_or_default());
+    let has_task = task.is_some();
+    let v1::Record { key, value, headers, .. } = task.unwrap_or_default();
     let headers = headers.into_iter().map(|header| (header.key, header.value)).collect();
     let schedule = Schedule { name, cron, time_zone, key, value, headers };
     ScheduleListing { schedule, has_task, next_ms, last_ms, owner, suspension }

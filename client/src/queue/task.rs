@@ -106,7 +106,9 @@ impl Task {
     /// # Errors
     /// See [`Task::status`].
     pub async fn wait(&self, timeout: Duration) -> Result<TaskStatus, QueueError> {
-        let (cluster, started, mut polls) = (&self.queue.cluster, Instant::now(), 0);
+        let cluster = &self.queue.cluster;
+        let started = Instant::now();
+        let mut polls = 0;
         let remaining = || timeout.saturating_sub(started.elapsed());
         loop {
             polls += 1;
@@ -148,7 +150,8 @@ impl Task {
 
     async fn poll(&self, wait: Duration) -> Result<TaskStatus, QueueError> {
         let TaskId { ref queue, partition, offset } = self.id;
-        let (cluster, leader) = (&self.queue.cluster, self.queue.leader(partition).await?);
+        let cluster = &self.queue.cluster;
+        let leader = self.queue.leader(partition).await?;
         let until = Instant::now() + wait;
         let call = |tries| {
             let wait_ms = until.saturating_duration_since(Instant::now()).as_micros().div_ceil(1000);

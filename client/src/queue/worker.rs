@@ -151,7 +151,8 @@ impl Worker {
         let mut limiter = RateLimiter::new(self.rate)?;
         let prefetch = self.prefetch.unwrap_or(self.concurrency.saturating_add(self.concurrency.div_ceil(4)));
         let mut consumer = self.consumer.prefetch(prefetch).build();
-        let (mut running, mut shutdown) = (JoinSet::new(), pin!(shutdown));
+        let mut running = JoinSet::new();
+        let mut shutdown = pin!(shutdown);
         let gate = Gate::new();
         let mut late_handlers = pin!(gate.serve());
         let ended = loop {

@@ -25,7 +25,8 @@ pub(super) async fn log_in(channel: Channel, user: &Name, password: &Secret) -> 
     let requests = stream::poll_fn(move |context| requests.poll_recv(context));
     let mut responses = SecurityClient::new(channel).login(requests).await?.into_inner();
     let ended = || Status::unavailable("the broker has ended the login");
-    let (challenge, password) = (responses.message().await?.ok_or_else(ended)?.message, password.clone());
+    let challenge = responses.message().await?.ok_or_else(ended)?.message;
+    let password = password.clone();
     let answered = spawn_blocking(move || login.answer(&password, &challenge)).await.ok().ok_or_else(ended)?;
     let (signature, last) = answered.map_err(|error| refusal(format!("the broker's challenge is refused: {error}")))?;
     send(last);

@@ -58,7 +58,8 @@ impl Follower {
     pub(super) fn new(admin: Admin, topic: TopicDescription, request_timeout: Duration) -> Self {
         let state = State { entries: BTreeMap::new(), positions: Vec::new(), synced_at: Instant::now(), failure: None };
         let state = watch::Sender::new(state);
-        let (partition_count, changes) = (watch::Sender::new(0), broadcast::Sender::new(CHANGED_BATCHES_MAX));
+        let partition_count = watch::Sender::new(0);
+        let changes = broadcast::Sender::new(CHANGED_BATCHES_MAX);
         Self { admin, topic: topic.name, topic_id: topic.id, request_timeout, state, partition_count, changes }
     }
 
@@ -108,7 +109,8 @@ impl Follower {
 
     /// Waits until a partition is applied up to `end`, for as long as it makes progress.
     async fn reach(&self, partition: usize, end: Option<Offset>) -> Result<(), TableError> {
-        let (mut states, mut position) = (self.state.subscribe(), None);
+        let mut states = self.state.subscribe();
+        let mut position = None;
         while position < end {
             let has_moved = |it: &State| it.failure.is_some() || it.positions.get(partition).copied() > position;
             let Ok(Ok(state)) = timeout(self.request_timeout, states.wait_for(has_moved)).await else {
@@ -165,27 +167,30 @@ impl Follower {
                 }
             };
             if let Err(error) = self.apply(&batch) {
-                let (topic, partition) = (self.topic.clone(), batch.partition);
+                let topic = self.topic.clone();
+                let partition = batch.partition;
                 return ConsumeError::Corrupt { topic, partition, position: Some(batch.from), error };
             }
         }
     }
 
     fn apply(&self, batch: &ConsumedBatch) -> Result<(), BatchError> {
-        let (records, mut changes) = (batch.records()?, Vec::new());
+        let records = batch.records()?;
+        let mut changes = Vec::new();
         let records = records.views().collect::<Result<Vec<_>, _>>()?;
         self.state.send_modify(|state| {
             for record in records {
-                let (Some(key), partition, timestamp_ms) = (record.key, batch.partition, record.timestamp) else {
-                    continue;
-                };
+                let Some(key) = record.key else { continue };
+                let partition = batch.partition;
+                let timestamp_ms = record.timestamp;
                 // Added partitions move keys, and only timestamps order the records of two partitions.
                 if state.entries.get(key).is_some_and(|it| it.partition != partition && it.timestamp_ms > timestamp_ms)
                 {
                     continue;
                 }
                 // A slice would keep its whole batch in memory.
-                let (key, value) = (Bytes::copy_from_slice(key), record.value.map(Bytes::copy_from_slice));
+                let key = Bytes::copy_from_slice(key);
+                let value = record.value.map(Bytes::copy_from_slice);
                 let old = match value.clone() {
                     Some(value) => state.entries.insert(key.clone(), Entry { value, partition, timestamp_ms }),
                     None => state.entries.remove(&key),

@@ -220,7 +220,8 @@ impl TransactionalProducer {
     /// Sends the commit until it has an outcome, for at most the delivery timeout.
     async fn repeat_commit(&mut self) -> Result<(), TransactionError> {
         let State::Committing { tries, .. } = &self.state else { return Ok(()) };
-        let (cluster, deadline) = (&self.records.cluster, Instant::now() + self.records.delivery_timeout);
+        let cluster = &self.records.cluster;
+        let deadline = Instant::now() + self.records.delivery_timeout;
         let ended = loop {
             let target = Target::Leader(&self.coordinator.0, self.coordinator.1);
             let sent = cluster.retried(target, |_| {
@@ -277,7 +278,8 @@ impl TransactionalProducer {
     /// be repeated, and cannot affect a later transaction.
     pub(super) fn abort_in_background(&mut self) {
         self.start_abort();
-        let (cluster, request) = (Arc::clone(&self.records.cluster), self.end(false));
+        let cluster = Arc::clone(&self.records.cluster);
+        let request = self.end(false);
         let (topic, partition) = self.coordinator.clone();
         if Handle::try_current().is_ok() {
             // After a failure, the next transaction or the timeout aborts this one.
@@ -288,7 +290,8 @@ impl TransactionalProducer {
     }
 
     async fn abort(&mut self) -> Result<(), TransactionError> {
-        let (cluster, target) = (&self.records.cluster, Target::Leader(&self.coordinator.0, self.coordinator.1));
+        let cluster = &self.records.cluster;
+        let target = Target::Leader(&self.coordinator.0, self.coordinator.1);
         let ended = cluster.call(target, END_TRANSACTION, self.end(false)).await;
         match ended.and_then(|response| checked(cluster, response.next)) {
             Ok(next) => ((self.current, self.identity), self.state) = (next, State::Ready),

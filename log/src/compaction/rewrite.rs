@@ -79,8 +79,11 @@ pub(super) struct Rewrite<'a> {
 impl<'a> Rewrite<'a> {
     pub(super) fn new(plan: &'a CompactionPlan, table: &'a KeyTable, covered_to: Offset) -> Self {
         let CompactionPlan { config, decode_limits, now_ms, aborted, .. } = plan;
-        let (decode_limits, now_ms) = (*decode_limits, *now_ms);
-        let (staging, outputs, stats) = (Staging::new(), Vec::new(), CompactionStats::default());
+        let decode_limits = *decode_limits;
+        let now_ms = *now_ms;
+        let staging = Staging::new();
+        let outputs = Vec::new();
+        let stats = CompactionStats::default();
         Self {
             config,
             decode_limits,
@@ -208,7 +211,8 @@ impl<'a> Rewrite<'a> {
             self.stats.superseded_records += u64::from(header.record_count());
             return Ok(Retained::None);
         }
-        let (mut superseded, mut expired) = (0, 0);
+        let mut superseded = 0;
+        let mut expired = 0;
         let retained = retain_records(&batch, self.decode_limits, |record| {
             let Some(key) = record.key.as_ref().filter(|_| record.offset < self.covered_to) else { return true };
             let is_superseded = self.table.last_offset(key).is_some_and(|last| last > record.offset);

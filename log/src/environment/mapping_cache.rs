@@ -61,7 +61,8 @@ pub(crate) struct Cached<T> {
 
 impl Default for MappingCache {
     fn default() -> Self {
-        let (used, entries) = (Weight::default(), BTreeMap::new());
+        let used = Weight::default();
+        let entries = BTreeMap::new();
         Self(Arc::new(Mutex::new(Queue { limits: LIMITS, used, entries, next_ticket: 0, evictions: 0 })))
     }
 }
@@ -145,7 +146,8 @@ fn trim(mut queue: MutexGuard<'_, Queue>) {
 impl Queue {
     /// Removes an entry that counts towards an exceeded limit. Returns `None` if no limit is exceeded.
     fn evict(&mut self) -> Option<AnyEntry> {
-        let (too_many, too_large) = (self.used.mappings > self.limits.mappings, self.used.bytes > self.limits.bytes);
+        let too_many = self.used.mappings > self.limits.mappings;
+        let too_large = self.used.bytes > self.limits.bytes;
         if !too_many && !too_large {
             return None;
         }

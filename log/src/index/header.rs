@@ -127,7 +127,8 @@ impl IndexHeader {
     pub(crate) fn decode(kind: IndexKind, bytes: &[u8; INDEX_HEADER_BYTES]) -> Option<Self> {
         let (covered, crc) = bytes.split_last_chunk::<4>()?;
         let (magic, mut fields) = covered.split_first_chunk::<8>()?;
-        let (version, flags) = (fields.get_u16_le(), fields.get_u16_le());
+        let version = fields.get_u16_le();
+        let flags = fields.get_u16_le();
         let is_known = magic == kind.magic() && version == VERSION && flags & !KNOWN_FLAGS == 0;
         if !is_known || u32::from_le_bytes(*crc) != crc32(covered) {
             return None;

@@ -429,13 +429,15 @@ fn search<E: IndexEntry>(entries: &Entries<E>, limit: i64, key: impl Fn(&E) -> i
         None => Some(stored_at(number)?).filter(is_sound).map(E::decode).ok_or_else(changed),
     };
     let Some(last) = entries.len().checked_sub(1) else { return Ok(None) };
-    let (first_key, last_key) = (key_at(0)?, key_at(last)?);
+    let first_key = key_at(0)?;
+    let last_key = key_at(last)?;
     // Estimates how many entries lie between `key` and `limit`, assuming that keys rise evenly.
     let entries_from = |key: i64| {
         let entries = u128::from(limit.abs_diff(key)) * last as u128 / u128::from(last_key.abs_diff(first_key).max(1));
         usize::try_from(entries).unwrap_or(usize::MAX)
     };
-    let (mut low, mut high) = (0, entries.len());
+    let mut low = 0;
+    let mut high = entries.len();
     let mut guess = if limit < first_key { 0 } else { entries_from(first_key).min(last) };
     for probe in 0.. {
         let at = if probe < GUESSES { guess } else { low + (high - low) / 2 };

@@ -65,8 +65,10 @@ impl IndexFile {
     /// I/O errors.
     pub(super) fn check_entries(&mut self) -> io::Result<Result<(), IndexFault>> {
         let Ok(header) = &self.header else { return Ok(Ok(())) };
-        let (entry_count, stored) = (u64::from(header.entry_count), header.entries_crc);
-        let (end_bytes, file_bytes) = (entry_position(entry_count), self.window.len_bytes());
+        let entry_count = u64::from(header.entry_count);
+        let stored = header.entries_crc;
+        let end_bytes = entry_position(entry_count);
+        let file_bytes = self.window.len_bytes();
         if file_bytes != end_bytes {
             return Ok(Err(IndexFault::Length { file_bytes, expected_bytes: end_bytes }));
         }

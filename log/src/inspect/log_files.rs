@@ -160,7 +160,8 @@ impl LogFiles {
         let Some((output, others)) = self.pending_swap().and_then(|manifest| manifest.sources.split_first()) else {
             return;
         };
-        let (output, others) = (*output, others.to_vec());
+        let output = *output;
+        let others = others.to_vec();
         self.segments.retain(|name| *name != output && !others.contains(name));
         let waiting = waiting_ending(LOG_ENDING).map(|ending| output.file_name(ending));
         let candidates = waiting.into_iter().chain([output.file_name(LOG_ENDING)]);

@@ -136,7 +136,8 @@ impl SegmentWalk {
     /// # Errors
     /// I/O errors.
     pub(crate) fn committed_end_behind(&mut self) -> io::Result<Option<RaftIndex>> {
-        let (position_bytes, next_index) = (self.tail.position_bytes, self.tail.chain.next_index);
+        let position_bytes = self.tail.position_bytes;
+        let next_index = self.tail.chain.next_index;
         committed_end_behind(self.seed, &mut self.window, position_bytes, next_index)
     }
 

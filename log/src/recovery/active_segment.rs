@@ -150,7 +150,8 @@ impl Opening {
         tail: &SegmentTail,
         fault: Fault,
     ) -> io::Result<Result<Option<Fault>, Fault>> {
-        let (seed, position_bytes) = (self.context.seed, tail.position_bytes);
+        let seed = self.context.seed;
+        let position_bytes = tail.position_bytes;
         if let Fault::Frame(error) = &fault
             && is_of_newer_release(seed, &mut bytes.clone(), position_bytes, &fault)?
         {

@@ -153,7 +153,8 @@ impl Salvage {
     /// # Errors
     /// An I/O error.
     pub fn apply(&self) -> io::Result<()> {
-        let (environment, dir) = (self.context.environment.as_ref(), &self.context.dir);
+        let environment = self.context.environment.as_ref();
+        let dir = &self.context.dir;
         let end = SegmentName { base_offset: self.last.end.next_offset, base_index: self.last.end.next_index };
         if self.last.is_compacted {
             create_file(&self.context, end)?;
@@ -177,7 +178,8 @@ impl Salvage {
     }
 
     fn cut_last_segment(&self) -> io::Result<()> {
-        let (environment, Intact { name, end_bytes, is_cut, .. }) = (self.context.environment.as_ref(), self.last);
+        let environment = self.context.environment.as_ref();
+        let Intact { name, end_bytes, is_cut, .. } = self.last;
         for ending in [OFFSET_INDEX_ENDING, TIME_INDEX_ENDING] {
             remove_if_there(environment, &self.context.path(name, ending))?;
         }

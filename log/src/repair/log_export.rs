@@ -85,7 +85,8 @@ impl LogSource {
             };
             let Some(mut cursor) = cursor else { break };
             cursor.step(max_bytes);
-            let (mut frames, mut read_bytes) = (Vec::new(), 0);
+            let mut frames = Vec::new();
+            let mut read_bytes = 0;
             let is_full = read_segment_entries(&mut cursor, self.wanted.end, max_bytes, &mut read_bytes, &mut frames)?;
             // Report where the segment ends, so that the importing replica ends its own segment at the same entry.
             let ends_segment = !is_full || cursor.peek()?.is_none();

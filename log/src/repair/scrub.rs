@@ -188,7 +188,8 @@ impl Current {
                 }
             }
         }
-        let (stored, computed) = (self.summary.log_crc, walk.tail().summary().log_crc);
+        let stored = self.summary.log_crc;
+        let computed = walk.tail().summary().log_crc;
         if stored == computed {
             return Ok(Progress::End);
         }

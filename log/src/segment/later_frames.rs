@@ -122,7 +122,8 @@ impl<'a, B: SegmentBytes> LaterFrames<'a, B> {
             // The header is intact, so its body length is reliable even if the body is damaged. Skip the body, because
             // a record in it may contain bytes that look like a frame.
             self.at_bytes = candidate + FRAME_HEADER_BYTES as u64 + u64::from(header.body_bytes);
-            let (stamp, is_sound) = (header.stamp, parsed.is_ok());
+            let stamp = header.stamp;
+            let is_sound = parsed.is_ok();
             return Ok(Some(LaterFrame { position_bytes: candidate, stamp, is_sound }));
         }
         Ok(None)

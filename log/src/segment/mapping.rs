@@ -74,9 +74,10 @@ impl Mapped {
         if self.start_bytes.load(order) <= range.start && range.end <= self.end_bytes.load(order) {
             return true;
         }
-        let (start, end) = (range.start - range.start % TABLE_BYTES, range.end.next_multiple_of(TABLE_BYTES));
-        let (start, end) =
-            (self.start_bytes.fetch_min(start, order).min(start), self.end_bytes.fetch_max(end, order).max(end));
+        let start = range.start - range.start % TABLE_BYTES;
+        let end = range.end.next_multiple_of(TABLE_BYTES);
+        let start = self.start_bytes.fetch_min(start, order).min(start);
+        let end = self.end_bytes.fetch_max(end, order).max(end);
         cached.charge(end - start)
     }
 }

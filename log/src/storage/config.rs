@@ -68,7 +68,8 @@ impl StorageConfig {
     /// The first key that is out of bounds, with its value and limits.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let at_least_one = |key, value: u64| {
-            let (min, max) = (1, u64::MAX);
+            let min = 1;
+            let max = u64::MAX;
             if value >= min { Ok(()) } else { Err(ConfigError::OutOfBounds { key, value, min, max }) }
         };
         at_least_one("queue_bytes_max", self.queue_bytes_max)?;

@@ -297,7 +297,8 @@ impl GroupCommit {
     fn note_due_checkpoints(&mut self, now: Duration) {
         let interval = self.checkpoint_interval();
         let bytes_max = PIECES_PER_ROUND.saturating_mul(self.config.write_out_bytes);
-        let (mut room_bytes, logs_max) = (bytes_max, self.round.len() + LOGS_PER_ROUND);
+        let mut room_bytes = bytes_max;
+        let logs_max = self.round.len() + LOGS_PER_ROUND;
         while room_bytes > 0
             && self.round.len() < logs_max
             && let Some((key, _)) =

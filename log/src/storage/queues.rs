@@ -99,7 +99,8 @@ impl Queues {
             log.state = LogQueueState::Closed;
         }
         let bytes = request.frame_bytes();
-        (log.bytes, self.bytes) = (log.bytes + bytes, self.bytes + bytes);
+        log.bytes += bytes;
+        self.bytes += bytes;
         self.requests += 1;
         log.requests.push_back(request);
         if !log.scheduled {
@@ -138,7 +139,8 @@ impl Queues {
     fn begin_turn(&mut self) -> Option<(LogKey, Work)> {
         let key = self.ready.pop_front()?;
         let log = self.logs.get_mut(&key).expect("a ready log is there");
-        let (requests_before, bytes_before) = (log.requests.len(), log.bytes);
+        let requests_before = log.requests.len();
+        let bytes_before = log.bytes;
         let work = log.take().expect("a ready log has requests");
         self.requests -= requests_before - log.requests.len();
         self.bytes -= bytes_before - log.bytes;
@@ -185,7 +187,8 @@ impl Queues {
     pub(super) fn abandon(&mut self) -> Vec<Request> {
         self.stop();
         self.ready.clear();
-        (self.bytes, self.requests) = (0, 0);
+        self.bytes = 0;
+        self.requests = 0;
         std::mem::take(&mut self.logs).into_values().flat_map(|log| log.requests).collect()
     }
 

@@ -146,7 +146,8 @@ impl StorageTask {
     }
 
     fn execute(&self, commit: &mut GroupCommit, key: LogKey, work: Work) {
-        let (begun, written_bytes) = (self.parts.environment.monotonic(), commit.written_bytes());
+        let begun = self.parts.environment.monotonic();
+        let written_bytes = commit.written_bytes();
         commit.execute(key, work, begun);
         let written_bytes = commit.written_bytes() - written_bytes;
         if written_bytes > 0 {

@@ -104,7 +104,8 @@ pub(crate) fn index_key(distance: Option<u64>) -> i64 {
 /// Returns a cursor at an index entry, or before the segment's first frame.
 fn cursor_at_entry(view: &LogView, stable: CommittedEnd, number: usize, entry: Option<OffsetEntry>) -> FrameCursor<'_> {
     let segment = &view.segments[number];
-    let (base_offset, base_index) = (segment.base_offset(), segment.base_index());
+    let base_offset = segment.base_offset();
+    let base_index = segment.base_index();
     let cursor_at = |start| FrameCursor::new(segment, stable, view.segment_bytes(number), start, SEEK_BYTES);
     match entry {
         Some(entry) => {

@@ -48,7 +48,8 @@ impl LogWriter {
                 self.roll().map_err(|error| AppendError::after(appended, error))?;
             }
             let run = self.fitting(&metas[appended..]);
-            let (frames, metas) = (&frames[appended..appended + run], &metas[appended..appended + run]);
+            let frames = &frames[appended..appended + run];
+            let metas = &metas[appended..appended + run];
             let end_bytes = self.active.tail.position_bytes + metas.iter().map(|meta| meta.frame_bytes).sum::<u64>();
             self.allocate(end_bytes, appended)?;
             let outcome = self.write(frames, metas);
@@ -148,7 +149,8 @@ impl LogWriter {
                 self.active.tail.entries_added();
             }
             self.active.tail.advance(meta, &[header, frame.body()]);
-            let (index, position_bytes) = (self.end_index(), self.active.tail.position_bytes);
+            let index = self.end_index();
+            let position_bytes = self.active.tail.position_bytes;
             let segment_base_index = self.active_name().base_index;
             self.shared.frame_ends.lock().push(CommittedEnd { index, segment_base_index, position_bytes });
         }

@@ -169,7 +169,8 @@ impl LogWriter {
     }
 
     fn add_frame_at(&self, segment: &Segment, tail: &mut SegmentTail, end_bytes: u64) -> Result<(), ScanError> {
-        let (stable, position) = (self.shared.stable(), tail.position_bytes);
+        let stable = self.shared.stable();
+        let position = tail.position_bytes;
         let mut cursor = FrameCursor::new(segment, stable, end_bytes, (position, tail.chain), 1);
         let meta =
             cursor.peek()?.ok_or_else(|| ScanError::io(segment.log_path(), io::ErrorKind::UnexpectedEof.into()))?;

@@ -42,7 +42,8 @@ pub(crate) enum Outcome {
 
 /// Returns the error for an entry whose type is not allowed in this kind of group.
 pub(crate) fn foreign_entry(frame: &Frame) -> io::Error {
-    let (index, frame_type) = (frame.stamp().index, frame.frame_type());
+    let index = frame.stamp().index;
+    let frame_type = frame.frame_type();
     io::Error::new(
         io::ErrorKind::InvalidData,
         format!("entry {index} of type {frame_type:?} is invalid in this kind of group"),

@@ -167,7 +167,8 @@ impl LogEntry {
             .unwrap_or(u32::MAX);
         let append_time_ms = place.now_ms.max(place.last_append_time_ms);
         let stamp = FrameStamp { term: RaftTerm::new(*self.leader_id), index, commit_lag, append_time_ms };
-        let (mut body, mut watcher) = (self.body, self.watcher);
+        let mut body = self.body;
+        let mut watcher = self.watcher;
         if let Body::New(Payload::Proposal(Proposal::Batch(_, _, proposed, _))) = &mut body {
             watcher = proposed.take();
         }

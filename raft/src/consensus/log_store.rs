@@ -277,7 +277,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             watchers.extend(entry.watcher().cloned());
             self.shared.log.tail.lock().push(entry);
         }
-        let (end_index, durability) = (self.end.next_index, *self.shared.log.durability.lock());
+        let end_index = self.end.next_index;
+        let durability = *self.shared.log.durability.lock();
         self.shared.log.note_append(end_index);
         if is_leader {
             self.shared.log.proposed_end.store(end_index, Ordering::Relaxed);
@@ -557,6 +558,7 @@ fn log_id(term: RaftTerm, index: RaftIndex) -> LogId {
 }
 
 fn vote_of(stored: hard_state::Vote) -> Vote {
-    let (term, replica) = (stored.term.get(), stored.replica);
+    let term = stored.term.get();
+    let replica = stored.replica;
     if stored.committed { Vote::new_committed(term, replica) } else { Vote::new(term, replica) }
 }

@@ -266,7 +266,8 @@ impl ReplicaLog {
     /// Records that the log ends at `end_index` after a truncation or reset, with nothing in flight.
     pub(crate) fn note_end(&self, end_index: u64) {
         self.flushing.send_modify(|flushing| {
-            (flushing.appended_end, flushing.flushed_end) = (end_index, end_index);
+            flushing.appended_end = end_index;
+            flushing.flushed_end = end_index;
             flushing.since = Instant::now();
         });
         self.note_activity();
@@ -310,7 +311,8 @@ impl ReplicaLog {
     /// Checks whether the log has this committed entry, and thus all earlier ones. An entry of another term at the same
     /// index does not count: Raft will truncate it, with everything after the committed entries.
     pub(crate) async fn has(&self, entry: LogId) -> bool {
-        let (reader, index) = (self.reader.clone(), RaftIndex::new(entry.index()));
+        let reader = self.reader.clone();
+        let index = RaftIndex::new(entry.index());
         if index < reader.raft_start().max(reader.committed_end()) {
             return true;
         }

@@ -41,7 +41,9 @@ impl Detector {
     /// Runs until the task is aborted.
     async fn run(mut self) {
         let peers = self.peers.clone();
-        let (mut attempts, mut news, mut next_look) = (FuturesUnordered::new(), peers.leaders(), Instant::now());
+        let mut attempts = FuturesUnordered::new();
+        let mut news = peers.leaders();
+        let mut next_look = Instant::now();
         let mut ended = Vec::new();
         loop {
             let now = Instant::now();
@@ -77,7 +79,8 @@ impl Detector {
     fn check(&mut self, ended: Vec<(LogIdentity, Need, bool)>, now: Instant) -> Vec<RaftHandle> {
         let peers = self.peers.clone();
         let mut groups = peers.groups().changed.take();
-        let (mut heard, all) = (peers.liveness().heard(), peers.groups().all());
+        let mut heard = peers.liveness().heard();
+        let all = peers.groups().all();
         let news = heard.take_news();
         groups.extend(news.groups);
         for (group, need, is_met) in ended {
@@ -93,7 +96,8 @@ impl Detector {
         if news.has_liveness_changed || !news.linked.is_empty() {
             groups.extend(all.keys());
         }
-        let (mut claims, mut heartbeats) = (Vec::new(), Vec::new());
+        let mut claims = Vec::new();
+        let mut heartbeats = Vec::new();
         for group in groups {
             peers.groups().active.add(group);
             let open = all.get(&group).filter(|open| !open.progress.has_stopped());

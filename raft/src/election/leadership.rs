@@ -21,8 +21,10 @@ pub(crate) async fn follow_leadership(
     won: impl Fn(LeaderEpoch) + Send,
     changed: impl Fn() + Send,
 ) {
-    let (raft, replica) = (&open.raft, open.replica);
-    let (mut begun_term, mut successor) = (open.log.begun_term.subscribe(), open.successor.subscribe());
+    let raft = &open.raft;
+    let replica = open.replica;
+    let mut begun_term = open.log.begun_term.subscribe();
+    let mut successor = open.successor.subscribe();
     let server = raft.server_metrics();
     loop {
         let metrics = server.borrow_watched().clone();

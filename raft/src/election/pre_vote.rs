@@ -50,13 +50,16 @@ async fn elect(peers: &Peers, open: &Open, vote: Vote, is_leader_gone: bool) -> 
     if open.log.stalls.is_stalled() || open.log.stalled_for() > Some(DISK_STALL) {
         return false;
     }
-    let (group, me, ballot) = (open.log.identity, open.replica, &ballot(open, is_leader_gone));
+    let group = open.log.identity;
+    let me = open.replica;
+    let ballot = &ballot(open, is_leader_gone);
     let members = Arc::clone(&open.raft.server_metrics().borrow_watched().membership_config);
     // A broker that is down would only make the attempt last until its timeout.
     let others = members.voter_ids().filter(|voter| *voter != me && peers.is_up(voter.broker()));
     let mut answers: FuturesUnordered<_> =
         others.map(|voter| async move { (voter, ask(peers, group, voter, ballot).await) }).collect();
-    let (mut granted, mut is_outdated) = (BTreeSet::from([me]), false);
+    let mut granted = BTreeSet::from([me]);
+    let mut is_outdated = false;
     while !is_quorum(members.membership(), |voter| granted.contains(&voter)) {
         let Some((voter, answer)) = answers.next().await else {
             if is_outdated && stays_in_term(open, vote).await {

@@ -82,7 +82,8 @@ impl Schedule {
         self.queue.remove(&(turn, group));
         self.attempting.insert(group);
         let unled = self.unled.get_mut(&group)?;
-        (unled.turn, unled.attempts) = (None, unled.attempts.saturating_add(1));
+        unled.turn = None;
+        unled.attempts = unled.attempts.saturating_add(1);
         Some((group, unled.situation.need))
     }
 

@@ -176,7 +176,8 @@ impl Host {
     /// # Errors
     /// An I/O error, or a file of a later release.
     pub async fn survey(&self, identity: LogIdentity, objects: Option<TierState>) -> io::Result<Survey> {
-        let (environment, data_dir) = (Arc::clone(&self.environment), self.path().to_owned());
+        let environment = Arc::clone(&self.environment);
+        let data_dir = self.path().to_owned();
         let append_journal = self.append_journal().clone();
         let mut survey = blocking(move || {
             if let Err(error) = append_journal.complete(identity) {
@@ -265,7 +266,8 @@ impl Host {
             return Ok(());
         }
         let survey = self.survey(identity, None).await?;
-        let (term, start) = (survey.last_entry().0, survey.start);
+        let term = survey.last_entry().0;
+        let start = survey.start;
         // Without a snapshot, the mark makes the replica report its lost state.
         let before_start = PurgeMark { term, index: RaftIndex::new(start.get().saturating_sub(1)) };
         let mark = survey.snapshot.as_ref().map_or(before_start, mark_of);

@@ -46,7 +46,8 @@ pub(super) struct Recovered {
 /// See [`OpenError`].
 pub(super) fn recover(environment: &dyn Environment, dir: &Path) -> Result<Recovered, OpenError> {
     let [first, second] = FILES.map(|name| open_file(environment, dir.join(name)));
-    let (first, second) = (first?, second?);
+    let first = first?;
+    let second = second?;
     if first.is_none() && second.is_none() {
         return Err(OpenError::Missing { dir: dir.to_owned() });
     }

@@ -119,7 +119,8 @@ impl TrackedJournal {
     /// Submits a request. Returns whether it was accepted.
     pub(super) fn ask(&mut self, asked: Asked) -> bool {
         let Some(journal) = &self.journal else { return false };
-        let (handle, completion) = (journal.handle(), self.outcomes.note(self.asked.len()));
+        let handle = journal.handle();
+        let completion = self.outcomes.note(self.asked.len());
         let taken = match asked {
             Asked::Vote(group, vote) => handle.save_vote(group, vote, completion),
             Asked::Purged(group, mark) => handle.save_purged(group, mark, completion),

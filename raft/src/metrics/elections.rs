@@ -38,7 +38,8 @@ impl Elections {
         group: LogIdentity,
         environment: &Arc<dyn Environment>,
     ) -> impl Fn(LeaderEpoch) + Send + use<> {
-        let (elections, environment) = (self.clone(), Arc::clone(environment));
+        let elections = self.clone();
+        let environment = Arc::clone(environment);
         move |epoch| elections.note(Election { group, epoch, time_ms: environment.now_ms() })
     }
 

@@ -55,7 +55,8 @@ impl Coordinator {
     /// its clones are dropped.
     pub(crate) fn new(groups: SharedGroups, replica: &Replica) -> Self {
         let (commands, waiting) = mpsc::channel(WAITING_MAX);
-        let (raft, leadership) = (replica.raft.clone(), replica.leadership.clone());
+        let raft = replica.raft.clone();
+        let leadership = replica.leadership.clone();
         let proposing = propose_together(raft.clone(), replica.peers.clone(), leadership.clone(), waiting);
         replica.peers.supervisor().spawn(proposing);
         Self { groups, raft, leadership, is_cut_off: replica.is_cut_off.subscribe(), commands }
@@ -145,7 +146,8 @@ async fn propose_together(
         // The semaphore is never closed.
         let Ok(permit) = Arc::clone(&room).acquire_owned().await else { break };
         let mut bytes = first.command.len();
-        let (mut commands, mut outcomes) = (vec![first.command], vec![first.outcome]);
+        let mut commands = vec![first.command];
+        let mut outcomes = vec![first.outcome];
         while let Ok(another) = waiting.try_recv() {
             bytes += another.command.len();
             if bytes > ENTRY_BYTES {

@@ -107,7 +107,8 @@ impl Group {
     /// # Errors
     /// See [`Replica::open`].
     pub(crate) async fn open(parts: ReplicaParts, kind: GroupKind) -> Result<Self, OpenGroupError> {
-        let (mut partition, mut groups) = (None, None);
+        let mut partition = None;
+        let mut groups = None;
         let metadata = parts.peers.metadata().map(|metadata| metadata.state());
         let machine = |content: Option<StateContent>, log: &Arc<ReplicaLog>| {
             let (records, known_groups) = match (kind, content) {
@@ -409,7 +410,8 @@ impl Group {
         self.check_records()?;
         let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
         self.replica.serving()?;
-        let ((sender, outcome), leadership) = (oneshot::channel(), self.replica.leadership.clone());
+        let (sender, outcome) = oneshot::channel();
+        let leadership = self.replica.leadership.clone();
         let answer = WriteResponder::new(move |outcome| drop(sender.send(applied(outcome, &leadership))));
         permit.send(Proposed { proposal: Proposal::Transaction(entry.encode()), answer });
         match outcome.await.map_err(|_| ProduceError::Stopped)??.outcome {
@@ -564,7 +566,8 @@ impl ReplicatedLog for Group {
     }
 
     fn read_elsewhere(&self, from_follower: bool) -> BoxFuture<'static, Leadership> {
-        let (me, mut leadership) = (self.replica.id.broker(), self.replica.leadership.clone());
+        let me = self.replica.id.broker();
+        let mut leadership = self.replica.leadership.clone();
         let mut is_cut_off = self.replica.is_cut_off.subscribe();
         async move {
             let mut latest = leadership.clone();

@@ -32,7 +32,8 @@ impl Peers {
     pub async fn discover(&self, addresses: &[Address], me: &Address) -> Vec<Stranger> {
         let mut next: BTreeSet<Address> =
             addresses.iter().cloned().chain(self.addresses().all().into_values()).collect();
-        let (mut asked, mut strangers) = (BTreeSet::from_iter([me.clone()]), Vec::new());
+        let mut asked = BTreeSet::from_iter([me.clone()]);
+        let mut strangers = Vec::new();
         let mut found_at: BTreeMap<BrokerId, Vec<Address>> = BTreeMap::new();
         while !next.is_empty() && asked.len() < ADDRESSES_MAX {
             let answers = join_all(next.iter().map(|address| self.introduce(address, me))).await;

@@ -94,7 +94,8 @@ impl BrokerStart {
         let introduction = introduction.ok_or("the request has no handshake")?;
         let id =
             |bytes: &Bytes| <[u8; 16]>::try_from(bytes.as_ref()).map_err(|_| "an id must have 16 bytes".to_owned());
-        let (me, caller) = (self.identity.broker_id, BrokerId::new(introduction.broker_id));
+        let me = self.identity.broker_id;
+        let caller = BrokerId::new(introduction.broker_id);
         if id(&introduction.cluster_id)? != self.identity.cluster_id.get() {
             return Err(format!("broker {me} belongs to cluster {}, the caller to another", self.identity.cluster_id));
         }

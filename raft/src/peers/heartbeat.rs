@@ -191,7 +191,8 @@ impl Heartbeats {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
             let broker = brokers.entry(from).or_default();
             let was_down = broker.up_until.replace(Instant::now() + SILENCE).is_none();
-            (broker.is_gone, broker.is_full) = (false, heartbeat.is_full);
+            broker.is_gone = false;
+            broker.is_full = heartbeat.is_full;
             broker.is_low = heartbeat.is_low;
             broker.metadata_version = heartbeat.metadata_version;
             broker.is_filling = heartbeat.is_filling;
@@ -230,14 +231,16 @@ impl Heartbeats {
     /// Marks the brokers that have been silent for too long as down. `deaf_for` is for how long this broker itself was
     /// paused or overloaded since the last call. That time does not count, because requests may be waiting to be read.
     pub(crate) fn expire(&self, deaf_for: Duration) {
-        let (now, mut is_news) = (Instant::now(), false);
+        let now = Instant::now();
+        let mut is_news = false;
         {
             let PeerHeartbeats { brokers, news, rerouted } = &mut *self.heard();
             for broker in brokers.values_mut() {
                 let Some(up_until) = broker.up_until else { continue };
                 broker.up_until = Some((up_until + deaf_for).min(now + SILENCE)).filter(|up_until| *up_until > now);
                 if !broker.is_up() {
-                    (is_news, news.has_liveness_changed) = (true, true);
+                    is_news = true;
+                    news.has_liveness_changed = true;
                     rerouted.extend(broker.leads.keys());
                 }
             }
@@ -281,7 +284,8 @@ impl Heartbeats {
             if mem::replace(&mut broker.is_gone, true) {
                 return;
             }
-            (broker.up_until, news.has_liveness_changed) = (None, true);
+            broker.up_until = None;
+            news.has_liveness_changed = true;
             rerouted.extend(broker.leads.keys());
         }
         self.tell();

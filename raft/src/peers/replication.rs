@@ -238,7 +238,8 @@ impl Replication {
 
     fn send(&mut self, slot: Slot<'_>) {
         let Some(append) = self.requests.ready.take() else { return };
-        let (has_entries, is_backlog) = (!append.entries.is_empty(), end_of(append.prev_log_id) < self.backlog_end);
+        let has_entries = !append.entries.is_empty();
+        let is_backlog = end_of(append.prev_log_id) < self.backlog_end;
         let watched = ObservedBatch::begin(append.entries.iter().filter_map(LogEntry::watcher).cloned().collect());
         let first_index = end_of(append.prev_log_id);
         let request = self.request(&append);

@@ -156,7 +156,8 @@ pub(super) async fn prefer_own_entries(
 ) {
     let removed_to = state.log_start_offset.max(state.ledger.aborted.compacted_to());
     if removed_to > log.reader.log_start_offset() && log.has(applied).await {
-        let (prev_log_id, leader_commit) = (Some(applied), Some(applied));
+        let prev_log_id = Some(applied);
+        let leader_commit = Some(applied);
         // If the group has stopped or has a later leader, it rejects the snapshot too.
         drop(raft.append_entries(AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit }).await);
     }

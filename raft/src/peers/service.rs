@@ -95,7 +95,8 @@ impl Peer for PeerService {
         request: Request<peer::DescribeRequest>,
     ) -> Result<Response<peer::DescribeResponse>, Status> {
         if request.extensions().get::<Untrusted>().is_some() {
-            let (brokers, requires_authentication) = (Vec::new(), true);
+            let brokers = Vec::new();
+            let requires_authentication = true;
             return Ok(Response::new(peer::DescribeResponse {
                 brokers,
                 requires_authentication,
@@ -135,7 +136,8 @@ impl Peer for PeerService {
         let introduced = stream::iter([Ok(peer::Answers { introduction, answers: Vec::new() })]);
         let answers = stream::unfold(session, |mut session| async move { Some((session.next().await?, session)) });
         let answers = introduced.chain(answers);
-        let (peers, ended) = (self.peers.clone(), self.peers.ended());
+        let peers = self.peers.clone();
+        let ended = self.peers.ended();
         let broken = async move {
             tokio::select! {
                 () = ended => {}

@@ -53,7 +53,8 @@ pub(super) fn monitor(
     leadership: watch::Sender<Leadership>,
     won: impl Fn(LeaderEpoch) + Send + 'static,
 ) -> JoinHandle<()> {
-    let (changes, stopped) = (Arc::clone(&peers.groups().changed), Arc::clone(&peers.groups().stopped));
+    let changes = Arc::clone(&peers.groups().changed);
+    let stopped = Arc::clone(&peers.groups().stopped);
     let stops = peers.metrics().replicas_stopped.clone();
     let (poison, poisoned) = mpsc::channel(1);
     open.log.reader.on_poison(move |cause| drop(poison.try_send(cause)));
@@ -101,7 +102,8 @@ async fn stop_when_poisoned(open: &Open, mut poisoned: mpsc::Receiver<String>) -
 impl Replica {
     /// Returns the health of the group.
     pub(crate) fn health(&self) -> GroupHealth {
-        let (me, leadership) = (self.id.broker(), *self.leadership.borrow());
+        let me = self.id.broker();
+        let leadership = *self.leadership.borrow();
         let cannot_write =
             self.progress.has_stopped() || self.log.stalls.is_stalled() || self.log.stalled_for() > Some(DISK_STALL);
         let mut out_of_sync = Vec::from_iter(cannot_write.then_some(me));

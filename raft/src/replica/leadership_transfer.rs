@@ -44,7 +44,8 @@ impl Replica {
     ) -> Result<BrokerId, TransferError> {
         let led = self.serving().map_err(|_| TransferError::NotLeader)?;
         let target = {
-            let (heard, metrics) = (self.peers.liveness().heard(), self.raft.metrics());
+            let heard = self.peers.liveness().heard();
+            let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
             let last = metrics.last_log_index.unwrap_or(0);

@@ -31,7 +31,9 @@ const PART_BYTES: u64 = 1024 * 1024;
 /// Starts to watch a log for damage. Repairs begin only once the group is open.
 pub(crate) fn watch_over(log: &Arc<ReplicaLog>, peers: &Peers) {
     log.repair.set(Health::Opening);
-    let (watched, peers, runtime) = (Arc::downgrade(log), peers.clone(), Handle::current());
+    let watched = Arc::downgrade(log);
+    let peers = peers.clone();
+    let runtime = Handle::current();
     log.reader.on_damage(move |damage| {
         let Some(log) = watched.upgrade().filter(|_| !damage.fault.is_of_later_release()) else { return };
         if log.repair.note_damage(damage.offset, damage.index) {
@@ -53,7 +55,8 @@ pub(crate) async fn enable(log: &ReplicaLog) {
 }
 
 async fn repair_with_retries(log: Arc<ReplicaLog>, peers: Peers, damaged: RaftIndex) {
-    let (partition, mut delay) = (log.identity, RETRY.0);
+    let partition = log.identity;
+    let mut delay = RETRY.0;
     let health = loop {
         match try_repair(&log, &peers, damaged).await {
             Ok(Some(from)) => {

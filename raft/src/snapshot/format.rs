@@ -76,7 +76,8 @@ impl DataContent {
     /// Creates the state of an empty partition.
     pub(crate) fn empty() -> Self {
         let producers = Producers::new(ProducersConfig::default());
-        let (queues, ledger) = (PartitionQueues::default(), Ledger::default());
+        let queues = PartitionQueues::default();
+        let ledger = Ledger::default();
         Self {
             high_watermark: Offset::ZERO,
             log_start_offset: Offset::ZERO,

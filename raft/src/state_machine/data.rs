@@ -184,7 +184,8 @@ impl DataMachine {
         // Readers use the old log until it is replaced, and the leader may have dropped ranges that it needs.
         ledger.aborted.merge(&self.partition.ledger().aborted);
         *self.partition.ledger() = ledger;
-        (self.next_offset, self.log_start_offset) = (high_watermark, log_start_offset);
+        self.next_offset = high_watermark;
+        self.log_start_offset = log_start_offset;
         *self.partition.sequencer() = Sequencer::new(producers);
         *self.partition.queues() = queues;
     }

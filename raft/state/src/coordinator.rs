@@ -15,7 +15,8 @@
 //!     CommittedOffset, Committer, CoordinatorCommand, CoordinatorState, GroupChange, GroupOutcome, Member, Transfer,
 //! };
 //!
-//! let (group_id, member_id) = (GroupId::new("billing")?, MemberId::new("a")?);
+//! let group_id = GroupId::new("billing")?;
+//! let member_id = MemberId::new("a")?;
 //! let partition = LogIdentity { topic_id: TopicId::new([4; 16]), partition: PartitionId::new(0) };
 //! let mut state = CoordinatorState::default();
 //! let mut apply = |index, change| -> Result<GroupOutcome, Box<dyn std::error::Error>> {

@@ -302,7 +302,8 @@ impl Fetcher {
         let fetch_id = self.next_fetch_id;
         self.next_fetch_id = self.next_fetch_id.wrapping_add(1);
         self.by_fetch_id.insert(fetch_id, slot);
-        (assignment.topic_id, assignment.broker) = (Some(route.topic_id), Some(route.broker));
+        assignment.topic_id = Some(route.topic_id);
+        assignment.broker = Some(route.broker);
         assignment.phase = Phase::Open { stream, fetch_id, is_confirmed: false, sent_at: moment.now, must_seek: false };
         let filter = self.filter.as_ref().map(|shared| &shared.filter);
         step.open(stream, fetch_id, assignment, &route, self.settings.isolation, filter);
@@ -450,7 +451,8 @@ impl Fetcher {
                 OutOfRange::Earliest => assignment.next = Position::Earliest,
                 OutOfRange::Latest => assignment.next = Position::Latest,
                 OutOfRange::Error => {
-                    let (position, range) = (offset_of(assignment.next), error.offset_range());
+                    let position = offset_of(assignment.next);
+                    let range = error.offset_range();
                     assignment.fail(|topic, partition| ConsumeError::OffsetOutOfRange {
                         topic,
                         partition,
@@ -497,7 +499,8 @@ impl Fetcher {
         &mut self,
         is_excluded: impl Fn(Slot) -> bool,
     ) -> Option<Result<(Slot, ConsumedBatch), ConsumeError>> {
-        let (turn, assignments) = (Slot(self.turn), &self.assignments);
+        let turn = Slot(self.turn);
+        let assignments = &self.assignments;
         let place = loop {
             let in_turn = self.filled.range(turn..).chain(self.filled.range(..turn));
             let slot = in_turn.copied().find(|slot| !assignments[slot.0].is_paused && !is_excluded(*slot))?;
@@ -516,7 +519,8 @@ impl Fetcher {
                 let end = assignment.end;
                 assignment.position = Some(end.map_or(next, |end| next.min(end)));
                 assignment.pass_gap();
-                let (topic, partition) = (Arc::clone(&assignment.topic), assignment.partition);
+                let topic = Arc::clone(&assignment.topic);
+                let partition = assignment.partition;
                 let limits = self.settings.decode_limits;
                 let filter = self.filter.as_ref().map(ConsumerFilter::for_batch);
                 Some(Ok((Slot(place), ConsumedBatch { topic, partition, batch, from, end, limits, filter })))
@@ -609,7 +613,8 @@ impl Fetcher {
         let assignment = &mut self.assignments[slot.0];
         assignment.next = Position::Offset(at);
         assignment.position = Some(at);
-        let (topic, partition) = (TopicName::clone(&assignment.topic), assignment.partition);
+        let topic = TopicName::clone(&assignment.topic);
+        let partition = assignment.partition;
         assignment.stop_cause.insert(ConsumeError::Corrupt { topic, partition, position: Some(at), error }).clone()
     }
 }

@@ -47,13 +47,18 @@ impl OpenFetchStreams {
         lost: mpsc::Sender<(StreamId, CallError)>,
         rack: Option<Arc<str>>,
     ) -> Self {
-        let (open, metadata, refused_since) = (BrokerStreams::new(REQUESTS_MAX), Arc::default(), Arc::default());
+        let open = BrokerStreams::new(REQUESTS_MAX);
+        let metadata = Arc::default();
+        let refused_since = Arc::default();
         Self { cluster, fetching, lost, open, metadata, rack, refused_since }
     }
 
     fn start(&mut self, route: &Route) -> StreamId {
-        let (cluster, fetching, lost) = (Arc::clone(&self.cluster), Arc::clone(&self.fetching), self.lost.clone());
-        let (address, refused_since) = (Arc::clone(&route.address), Arc::clone(&self.refused_since));
+        let cluster = Arc::clone(&self.cluster);
+        let fetching = Arc::clone(&self.fetching);
+        let lost = self.lost.clone();
+        let address = Arc::clone(&route.address);
+        let refused_since = Arc::clone(&self.refused_since);
         let (id, old) = self.open.start(route, |id, queue| async move {
             let ended = run(&cluster, &fetching, id, &address, queue, &refused_since).await;
             if let Err(error @ CallError::Refused { error: refusal, .. }) = &ended
@@ -121,7 +126,8 @@ async fn run(
     let failed = |status| cluster.connections.error(address, &status);
     while let Some(response) = cluster.connections.awaited(&place, responses.message()).await.map_err(failed)? {
         for item in response.items {
-            let (fetch_id, generation) = (item.fetch_id, item.generation);
+            let fetch_id = item.fetch_id;
+            let generation = item.generation;
             let Some(event) = read(item) else { continue };
             if let Some(stale) = take(fetching, id, fetch_id, generation, event) {
                 if let Some(leader) = stale.error.leader() {

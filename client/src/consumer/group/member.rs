@@ -248,7 +248,8 @@ impl Member {
         if is_committed || self.settings.auto_commit == AutoCommit::Off {
             return self.check_starts();
         }
-        let (address, after) = (self.commits.addresses.to_string(), self.commits.request_timeout);
+        let address = self.commits.addresses.to_string();
+        let after = self.commits.request_timeout;
         Err(match self.last_error {
             Some(error) => error,
             None if has_lost => {

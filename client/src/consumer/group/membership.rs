@@ -122,7 +122,9 @@ impl Membership {
                 wanted.insert(key, (Arc::clone(&name), committed.transpose()?, position));
             }
         }
-        (self.number, self.epoch, self.has_changed) = (assignment.number, assignment.epoch, true);
+        self.number = assignment.number;
+        self.epoch = assignment.epoch;
+        self.has_changed = true;
         let mut changes = Changes::default();
         for (key, held) in &mut self.partitions {
             held.is_wanted = wanted.remove(key).is_some();
@@ -234,7 +236,8 @@ impl Membership {
     /// partition to this member again, reading restarts. Returns the restarted partitions.
     pub(crate) fn release(&mut self, fetcher: &mut Fetcher, auto_commit: AutoCommit) -> Vec<AssignedPartition> {
         let is_over = |held: &Held| {
-            let (done, commits) = (held.progress.done(), auto_commit != AutoCommit::Off);
+            let done = held.progress.done();
+            let commits = auto_commit != AutoCommit::Off;
             held.is_free()
                 && (done.is_none()
                     || held.progress.committed() == done
@@ -292,7 +295,8 @@ impl Membership {
 
     /// Prepares for a new stream to the coordinator, on which the member must report its partitions again.
     pub(crate) fn reconnect(&mut self) {
-        (self.number, self.has_changed) = (0, true);
+        self.number = 0;
+        self.has_changed = true;
     }
 
     /// Releases all partitions immediately, because other members may already be reading them. Returns those in which
@@ -337,7 +341,8 @@ impl Held {
         let progress = CommitPosition::new(committed);
         let position = committed.map(Position::Offset).or(start).unwrap_or(Position::Start);
         let mut new = Assignment::new(Arc::clone(&topic), key.1, position.into(), None);
-        (new.topic_id, new.progress) = (Some(key.0), Some(Arc::clone(&progress)));
+        new.topic_id = Some(key.0);
+        new.progress = Some(Arc::clone(&progress));
         if let Some(end) = end.filter(|_| position == Position::End) {
             new.fix_start(end);
         }

@@ -107,7 +107,8 @@ impl Session {
                 }
                 // Run the loop once more before leaving, because the last step may have completed a commit or released
                 // a partition.
-                (has_finished, member.has_committed_last) = (true, true);
+                has_finished = true;
+                member.has_committed_last = true;
                 continue;
             }
             tokio::select! {

@@ -70,7 +70,8 @@ impl MemberHandle {
         settings: GroupSettings,
     ) -> Self {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        let (auto_commit, request_timeout) = (settings.auto_commit, cluster.request_timeout);
+        let auto_commit = settings.auto_commit;
+        let request_timeout = cluster.request_timeout;
         let addresses = cluster.bootstrap_text().into();
         let commits = Commits { commands: commands.downgrade(), request_timeout, addresses, failure: Arc::default() };
         let stall = cluster.watch_application();

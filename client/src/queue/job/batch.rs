@@ -99,7 +99,8 @@ impl JobBatch {
     }
 
     fn send(self, outcome: &Outcome, transaction: Option<&Arc<v1::TransactionRef>>, reply: impl Fn() -> Reply) {
-        let (mut commands, mut settlements) = (None, Vec::with_capacity(self.jobs.len()));
+        let mut commands = None;
+        let mut settlements = Vec::with_capacity(self.jobs.len());
         for mut job in self.jobs {
             commands = job.commands.take();
             let transaction = transaction.cloned();

@@ -59,7 +59,8 @@ impl JobContext {
         let v1::DeliveredRecord { partition, record, lock_id, lock_ms, attempt, delivery_count, is_suspect } =
             delivered;
         let record = ConsumedRecord::plain(topic, partition, record.unwrap_or_default());
-        let (flags, interrupted) = (AtomicU8::new(0), Notify::new());
+        let flags = AtomicU8::new(0);
+        let interrupted = Notify::new();
         Self(Arc::new(Delivered { record, lock_id, lock_ms, attempt, delivery_count, is_suspect, flags, interrupted }))
     }
 

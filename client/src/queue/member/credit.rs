@@ -51,7 +51,8 @@ impl Credits {
         credit.unused = credit.unused.saturating_sub(message.records.len() as u64);
         if message.drained {
             credit.has_backlog &= credit.unused == 0;
-            (credit.unused, credit.is_draining) = (0, false);
+            credit.unused = 0;
+            credit.is_draining = false;
         }
         credit.has_backlog |= message.has_available;
     }

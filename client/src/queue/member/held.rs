@@ -158,7 +158,8 @@ impl Held {
     pub(super) fn renew_all(&mut self) -> Option<Duration> {
         let locked = || self.jobs.iter().filter(|(_, job)| !job.is_revoked());
         let shortest = locked().map(|(_, job)| job.lock_duration()).min()?;
-        let (before, mut expired) = (std::mem::take(&mut self.unconfirmed_rounds), Vec::new());
+        let before = std::mem::take(&mut self.unconfirmed_rounds);
+        let mut expired = Vec::new();
         for (id, job) in locked() {
             let rounds = before.get(&id.partition).copied().unwrap_or(0);
             self.unconfirmed_rounds.insert(id.partition, rounds.saturating_add(1));
@@ -319,7 +320,9 @@ const fn is_reject(settlement: &Settlement) -> bool {
 /// Removes and returns as many settlements from the sorted list `left` as fit into one message. Takes only the
 /// partitions that `includes` selects.
 fn take_message(left: &mut Vec<Settlement>, includes: impl Fn(u32) -> bool) -> Vec<Settlement> {
-    let (mut count, mut bytes, mut last) = (0, 0, None);
+    let mut count = 0;
+    let mut bytes = 0;
+    let mut last = None;
     // Without rejects, the settlements of a record are neighbours, and no key is hashed.
     let mut taken = left.iter().any(is_reject).then(HashSet::new);
     let is_deferred = |it: &mut Settlement| {
@@ -336,7 +339,8 @@ fn take_message(left: &mut Vec<Settlement>, includes: impl Fn(u32) -> bool) -> V
         if let Outcome::Accept(v1::Accept { result: Some(result) }) = &it.outcome {
             bytes += result.len();
         }
-        (count, last) = (count + 1, record);
+        count += 1;
+        last = record;
         false
     };
     let deferred = left.extract_if(.., is_deferred).collect();

@@ -54,7 +54,8 @@ impl Liveness {
         probe: impl Fn(),
         idle: impl Fn(),
     ) -> Duration {
-        let (mut silent_checks, mut timeout) = (0, connect_timeout.max(KEEP_ALIVE_TIMEOUT));
+        let mut silent_checks = 0;
+        let mut timeout = connect_timeout.max(KEEP_ALIVE_TIMEOUT);
         let mut silent_since = Instant::now();
         loop {
             let previous_check = Instant::now();
@@ -77,7 +78,8 @@ impl Liveness {
                     return timeout;
                 }
             }
-            (silent_checks, timeout) = (0, KEEP_ALIVE_TIMEOUT);
+            silent_checks = 0;
+            timeout = KEEP_ALIVE_TIMEOUT;
         }
     }
 }

@@ -72,7 +72,9 @@ impl Streams {
 
     pub(super) fn open(&mut self, broker: BrokerId, address: Arc<str>, open: v1::ConsumeOpen) {
         self.last_id += 1;
-        let (id, (requests, receiver), liveness) = (self.last_id, mpsc::unbounded_channel(), Arc::default());
+        let id = self.last_id;
+        let (requests, receiver) = mpsc::unbounded_channel();
+        let liveness = Arc::default();
         let call = Call {
             connections: Arc::clone(&self.connections),
             broker,
@@ -140,7 +142,8 @@ impl Call {
         // The probe is an empty settlement message, which brokers answer at once. Real settlements never use its
         // sequence number, 0, so the answers cannot be confused.
         let probe = || drop(self.probes.send(v1::ConsumeRequest { step: Some(Step::Settle(Default::default())) }));
-        let (settings, idle) = (self.connections.settings, || self.connections.close_unused());
+        let settings = self.connections.settings;
+        let idle = || self.connections.close_unused();
         tokio::select! {
             biased;
             ended = self.exchange(place.channel(), requests) => match ended {

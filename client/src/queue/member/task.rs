@@ -145,7 +145,8 @@ impl MemberTask {
 
     async fn serve(&mut self, mut commands: mpsc::UnboundedReceiver<Command>) -> Result<(), QueueError> {
         let mut metadata = self.queue.cluster.metadata.changes();
-        let (mut alarm, mut has_handles) = (pin!(sleep_until(Instant::now())), true);
+        let mut alarm = pin!(sleep_until(Instant::now()));
+        let mut has_handles = true;
         match self.queue.known_topic() {
             Ok(_) => self.refresh(None),
             Err(_) => drop(self.queue.current_topic().await?),
@@ -315,7 +316,8 @@ impl MemberTask {
             self.settings.clone();
         // Renewals say which records are started. With a prefetch of 1, no record waits behind another.
         let reports_starts = auto_renew && prefetch > 1;
-        let (queue, acquired) = (self.queue.name().to_owned(), self.held.acquired());
+        let queue = self.queue.name().to_owned();
+        let acquired = self.held.acquired();
         // The request that opens the stream reports the held locks, but the broker does not answer it. Renew the locks
         // as well, because the answer to a renewal shows which of them were lost while disconnected.
         for run in &acquired {
@@ -424,7 +426,8 @@ impl MemberTask {
         if let Some(lock_ms) = records.iter().map(|record| record.lock_ms).min() {
             self.renew_within(Duration::from_millis(lock_ms.into()));
         }
-        let (mut jobs, mut is_misrouted) = (Vec::with_capacity(records.len()), false);
+        let mut jobs = Vec::with_capacity(records.len());
+        let mut is_misrouted = false;
         for mut record in records {
             // The record did not come from the cached leader, so either that broker is a former leader or the cache is
             // stale. Renew the lock, so that the current leader knows of it in both cases.

@@ -76,9 +76,11 @@ impl Queue {
             RecordAction::Cancel => v1::RecordAction::Cancel,
             RecordAction::DeadLetter => v1::RecordAction::DeadLetter,
         });
-        let (leader, mut all) = (self.leader(partition).await?, ChangedRecords::default());
+        let leader = self.leader(partition).await?;
+        let mut all = ChangedRecords::default();
         for offsets in offsets.chunks(RECORDS_PER_CALL_MAX) {
-            let (queue, offsets) = (self.name().to_owned(), offsets.to_vec());
+            let queue = self.name().to_owned();
+            let offsets = offsets.to_vec();
             let request = v1::ChangeRecordsRequest { queue, partition, offsets, action, follow_duplicates: true };
             let answer = self.cluster.call(leader, queues_client::CHANGE_RECORDS, request).await?;
             all.changed.extend(answer.changed);
@@ -97,7 +99,8 @@ impl Queue {
         action: RecordAction,
         pace: Pace,
     ) -> Result<ChangeSummary, QueueError> {
-        let (mut steps, mut summary) = (Steps::new(self, selection, pace)?, ChangeSummary::default());
+        let mut steps = Steps::new(self, selection, pace)?;
+        let mut summary = ChangeSummary::default();
         while let Some((partition, records)) = steps.next().await? {
             summary.selected += records.len() as u64;
             if !pace.dry_run {

@@ -95,7 +95,8 @@ impl RecordPages {
 
     /// Resumes an earlier listing at `offset` in `partition`. All records before that position are skipped.
     pub fn resume_at(mut self, partition: u32, offset: u64) -> Self {
-        (self.first, self.ranges) = ((partition, offset), None);
+        self.first = (partition, offset);
+        self.ranges = None;
         self
     }
 
@@ -108,7 +109,8 @@ impl RecordPages {
         if self.ranges.is_none() {
             self.ranges = Some(self.resolve_ranges().await?);
         }
-        let (queue, ranges) = (&self.queue, self.ranges.get_or_insert_default());
+        let queue = &self.queue;
+        let ranges = self.ranges.get_or_insert_default();
         while let Some(&(partition, from_offset, to_offset)) = ranges.front() {
             let request = v1::ListRecordsRequest {
                 queue: queue.name().to_owned(),
@@ -167,7 +169,8 @@ impl RecordPages {
             None => 0..self.queue.current_topic().await?.partition_count(),
         };
         let partitions = partitions.start.max(self.first.0)..partitions.end;
-        let (admin, topic) = (self.queue.admin(), self.queue.topic());
+        let admin = self.queue.admin();
+        let topic = self.queue.topic();
         let from = self.selection.from.unwrap_or(Position::Offset(Offset::ZERO));
         let starts = resolve_position(&admin, topic, partitions.clone(), from).await?;
         let mut ends = match self.selection.to {

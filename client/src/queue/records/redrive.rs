@@ -47,7 +47,8 @@ impl Queue {
     /// # Errors
     /// If the queue keeps no dead letters, or a call fails.
     pub async fn dead_letters(&self) -> Result<DeadLetters, QueueError> {
-        let (name, queues) = (self.name(), list_queues(&self.cluster).await?);
+        let name = self.name();
+        let queues = list_queues(&self.cluster).await?;
         let find = |name: &str| queues.iter().find(|queue| queue.name == name).cloned();
         let source = find(name).ok_or_else(|| QueueError::Unknown { name: name.to_owned() })?;
         let letters = find(&format!("{name}{DLQ_SUFFIX}"));
@@ -105,7 +106,8 @@ impl DeadLetters {
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. Some dead letters may already have been discarded.
     pub async fn discard(&self, selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
-        let (mut steps, mut summary) = (Steps::new(&self.letters, selection, pace)?, ChangeSummary::default());
+        let mut steps = Steps::new(&self.letters, selection, pace)?;
+        let mut summary = ChangeSummary::default();
         while let Some((partition, records)) = steps.next().await? {
             summary.selected += records.len() as u64;
             if !pace.dry_run {
@@ -131,7 +133,8 @@ impl DeadLetters {
     /// # Errors
     /// If the selection or the rate is invalid, or a call fails. A second redrive continues with the rest.
     pub async fn redrive(&self, selection: RecordSelection, pace: Pace) -> Result<ChangeSummary, QueueError> {
-        let (mut steps, mut summary) = (Steps::new(&self.letters, selection, pace)?, ChangeSummary::default());
+        let mut steps = Steps::new(&self.letters, selection, pace)?;
+        let mut summary = ChangeSummary::default();
         while let Some((partition, records)) = steps.next().await? {
             summary.selected += records.len() as u64;
             let letters: Vec<DeadLetter> = records.into_iter().map(DeadLetter::from).collect();
@@ -143,7 +146,8 @@ impl DeadLetters {
                 continue;
             }
             let originals = self.reset_originals(&places, letters.len()).await?;
-            let (mut offsets, mut copies) = (Vec::new(), Vec::new());
+            let mut offsets = Vec::new();
+            let mut copies = Vec::new();
             for (letter, original) in letters.iter().zip(originals) {
                 match original {
                     Original::Reset => {}

@@ -70,7 +70,9 @@ impl StorageFile for SimulatedFile {
         let text = || {
             let mut content = DefaultHasher::new();
             content.write(bytes);
-            let (path, len, content) = (path.display(), bytes.len(), content.finish());
+            let path = path.display();
+            let len = bytes.len();
+            let content = content.finish();
             format!("write {path} at {position_bytes}, {len} bytes, content {content:016x}")
         };
         state.perform_or(

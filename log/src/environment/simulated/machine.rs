@@ -183,7 +183,8 @@ impl State {
     /// If a reader holds such bytes. On a real machine, changing them is undefined behaviour.
     pub(super) fn check_write(&self, inode: InodeId, path: &Path, bytes: &[u8], position_bytes: u64) {
         if let Some(range) = self.published.get(&inode).and_then(|ranges| ranges.changed_by(bytes, position_bytes)) {
-            let (path, len) = (path.display(), bytes.len());
+            let path = path.display();
+            let len = bytes.len();
             panic!(
                 "{path}: a write of {len} bytes at {position_bytes} changes published bytes that are held: {range:?}"
             );

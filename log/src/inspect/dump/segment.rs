@@ -123,7 +123,8 @@ impl SegmentDump {
     }
 
     fn finding(&self, position_bytes: u64, fault: Fault) -> SegmentItem {
-        let (path, chain) = (self.path.clone(), &self.walk.tail().chain);
+        let path = self.path.clone();
+        let chain = &self.walk.tail().chain;
         SegmentItem::Finding(Finding::at(path, position_bytes, chain, Reason::Segment(fault)))
     }
 }

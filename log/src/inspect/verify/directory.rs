@@ -34,7 +34,8 @@ impl Verification<'_> {
             Ok(Some(checkpoint)) => {
                 let clean_end = checkpoint.clean_end.filter(|clean| files.segments.last() != Some(&clean.last_segment));
                 found.extend(clean_end.map(|clean| {
-                    let (last_segment, position_bytes) = (clean.last_segment, clean.position_bytes);
+                    let last_segment = clean.last_segment;
+                    let position_bytes = clean.position_bytes;
                     of_checkpoint(Reason::CleanEnd { last_segment, position_bytes })
                 }));
             }
@@ -56,7 +57,8 @@ impl Verification<'_> {
     pub(super) fn check_start(&mut self) {
         let files = self.files;
         let Some(checkpoint) = files.sound_checkpoint() else { return };
-        let (index, offset) = (checkpoint.raft_start, checkpoint.log_start_offset);
+        let index = checkpoint.raft_start;
+        let offset = checkpoint.log_start_offset;
         let (path, fault) = match files.segments.first() {
             Some(first) if first.base_index <= index && first.base_offset <= offset => return,
             Some(first) => (files.path(*first, LOG_ENDING), Fault::MissingBefore { found: first.base_index }),

@@ -39,11 +39,13 @@ impl Seals {
     pub(super) fn open(files: &LogFiles, name: SegmentName) -> Self {
         let mut findings = Vec::new();
         let mut open = |kind, ending| Seal::open(files, name, kind, files.path(name, ending), &mut findings);
-        let (offsets, times) = (open(IndexKind::Offset, OFFSET_INDEX_ENDING), open(IndexKind::Time, TIME_INDEX_ENDING));
+        let offsets = open(IndexKind::Offset, OFFSET_INDEX_ENDING);
+        let times = open(IndexKind::Time, TIME_INDEX_ENDING);
         if let (Some(of_offsets), Some(of_times)) = (&offsets.header, &times.header)
             && of_offsets.entry_count != of_times.entry_count
         {
-            let (offsets, times_count) = (of_offsets.entry_count, of_times.entry_count);
+            let offsets = of_offsets.entry_count;
+            let times_count = of_times.entry_count;
             findings.push(times.finding(0, IndexFault::EntryCount { times: times_count, offsets }));
         }
         Self { offsets, times, number: 0, findings }
@@ -159,7 +161,8 @@ impl Seal {
         if stored == expected.encode() {
             return;
         }
-        let (stored, expected) = (E::decode(stored).into(), expected.into());
+        let stored = E::decode(stored).into();
+        let expected = expected.into();
         let fault = match stored == expected {
             true => IndexFault::EntryChecksum { number },
             false => IndexFault::Entry { number, stored, expected },
@@ -188,7 +191,8 @@ impl Seal {
     fn wrong_summary(&self, tail: &SegmentTail) -> Option<Finding> {
         let stored = self.header?.summary;
         // These two fields cannot be derived from the frames.
-        let (is_compacted, tombstones_since_ms) = (stored.is_compacted, stored.tombstones_since_ms);
+        let is_compacted = stored.is_compacted;
+        let tombstones_since_ms = stored.tombstones_since_ms;
         let mut expected = SegmentSummary { is_compacted, tombstones_since_ms, ..tail.summary() };
         if tail.is_empty() {
             // An empty segment has no last term or append times, so accept whatever is stored.

@@ -109,7 +109,8 @@ impl<'a> Verification<'a> {
         if let (Some(walk), Some(clean), false) = (&whole, checkpoint.clean_end, is_short)
             && (clean.position_bytes, walk.file_bytes()) != (walk.tail().position_bytes, clean.position_bytes)
         {
-            let (last_segment, position_bytes) = (clean.last_segment, clean.position_bytes);
+            let last_segment = clean.last_segment;
+            let position_bytes = clean.position_bytes;
             self.report_at(walk.tail(), Reason::CleanEnd { last_segment, position_bytes });
         }
         self.finish_seals(seals, whole.as_ref(), is_short);
@@ -240,8 +241,10 @@ impl<'a> Verification<'a> {
             self.verified.batches += 1;
             self.verified.records += u64::from(batch.header().record_count());
             if let Err(error) = walk_records(&batch) {
-                let (index, offset) = (Some(found.meta.stamp.index), Some(found.meta.base_offset));
-                let (path, position_bytes) = (self.path.clone(), walk.tail().position_bytes);
+                let index = Some(found.meta.stamp.index);
+                let offset = Some(found.meta.base_offset);
+                let path = self.path.clone();
+                let position_bytes = walk.tail().position_bytes;
                 self.report(Finding { path, position_bytes, index, offset, reason: Reason::Records(error) });
             }
         }
@@ -265,7 +268,8 @@ impl<'a> Verification<'a> {
             return true;
         }
         if let Some(checkpoint) = self.files.sound_checkpoint() {
-            let (log_start_offset, raft_start) = (checkpoint.log_start_offset, checkpoint.raft_start);
+            let log_start_offset = checkpoint.log_start_offset;
+            let raft_start = checkpoint.raft_start;
             if end.next_offset < log_start_offset || end.next_index < raft_start {
                 self.report_at(tail, Reason::EndsBeforeStart { log_start_offset, raft_start });
             }

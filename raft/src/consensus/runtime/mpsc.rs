@@ -118,7 +118,8 @@ impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         let mut queue = self.0.lock();
         queue.is_closed = true;
-        let (_messages, blocked) = (mem::take(&mut queue.messages), mem::take(&mut queue.blocked));
+        let _messages = mem::take(&mut queue.messages);
+        let blocked = mem::take(&mut queue.blocked);
         drop(queue);
         blocked.into_iter().for_each(Waker::wake);
     }

@@ -179,7 +179,8 @@ impl Group {
         expected: Option<Offset>,
         waiter: oneshot::Sender<Result<AppendedBatch, ProduceError>>,
     ) -> WriteResponder<ClientWriteResult<TypeConfig>> {
-        let (partition, leadership) = (Arc::clone(&self.partition), self.replica.leadership.clone());
+        let partition = Arc::clone(&self.partition);
+        let leadership = self.replica.leadership.clone();
         let log = Arc::clone(&self.replica.log);
         WriteResponder::new(move |outcome| {
             let outcome = applied(outcome, &leadership).and_then(|applied| match applied.outcome {

@@ -23,7 +23,8 @@ impl CoordinatorState {
     /// # Errors
     /// Fails if the command is rejected. The state is then unchanged. Every broker returns the same error.
     pub fn apply(&mut self, index: RaftIndex, command: &CoordinatorCommand) -> Result<GroupOutcome, GroupError> {
-        let (epoch, group_id) = (GroupEpoch::new(index), &command.group_id);
+        let epoch = GroupEpoch::new(index);
+        let group_id = &command.group_id;
         match &command.change {
             GroupChange::Transaction(transaction) => return self.apply_transaction(epoch, group_id, transaction),
             GroupChange::StageOffsets { begin, by, offsets, time_ms } => {
@@ -191,7 +192,8 @@ impl ConsumerGroup {
         let [more, less] = [generation, self.generation()].map(|generation| generation.map_or(0, Generation::bytes));
         self.check_growth(others_bytes, more, less)?;
         self.set_generation(generation.filter(|generation| !generation.members.is_empty()).cloned());
-        (self.epoch, self.last_active_ms) = (epoch, self.last_active_ms.max(time_ms));
+        self.epoch = epoch;
+        self.last_active_ms = self.last_active_ms.max(time_ms);
         Ok(GroupOutcome::Changed(epoch))
     }
 
@@ -210,7 +212,8 @@ impl ConsumerGroup {
         if self.check_growth(others_bytes, ended.bytes(), 0).is_ok() {
             self.set_ended(Some(ended));
         }
-        (self.epoch, self.last_active_ms) = (epoch, self.last_active_ms.max(time_ms));
+        self.epoch = epoch;
+        self.last_active_ms = self.last_active_ms.max(time_ms);
         GroupOutcome::Changed(epoch)
     }
 
@@ -234,7 +237,8 @@ impl ConsumerGroup {
         partition_counts: &BTreeMap<TopicId, u32>,
         others_bytes: usize,
     ) -> Applied {
-        let (mut named, mut more) = (BTreeSet::new(), 0);
+        let mut named = BTreeSet::new();
+        let mut more = 0;
         for Transfer { partition, from, to } in transfers {
             let owner = self.owner(*partition).map(|owner| &owner.member_id);
             if owner != from.as_ref() || !named.insert(*partition) {
@@ -270,7 +274,8 @@ impl ConsumerGroup {
         self.check_consumer(by)?;
         let is_taken = |partition: LogIdentity| self.may_commit(by, partition);
         let (taken, refused): (Vec<_>, Vec<_>) = offsets.iter().partition(|(partition, _)| is_taken(**partition));
-        let (mut more, mut less) = (0, 0);
+        let mut more = 0;
+        let mut less = 0;
         for (partition, offset) in &taken {
             GroupLimit::OffsetMetadataBytes.check(offset.metadata.len())?;
             more += offset.bytes();

@@ -146,7 +146,8 @@ impl CoordinatorState {
             state.transactions.put(id, producer);
         }
         for messages::Staged { group_id, producer_id, offsets, epochs } in stored.staged {
-            let (group_id, producer_id) = (GroupId::restored(group_id, "group_id")?, ProducerId::new(producer_id));
+            let group_id = GroupId::restored(group_id, "group_id")?;
+            let producer_id = ProducerId::new(producer_id);
             state.ledger.open(producer_id).ok_or(StoredError::NotOurs)?;
             let mut staged = StagedOffsets { offsets: Stored::restored(offsets, "offsets")?, ..Default::default() };
             staged.epochs = staged.offsets.keys().copied().zip(Vec::restored(epochs, "epochs")?).collect();

@@ -84,7 +84,8 @@ pub fn place(
     partition_count: u32,
     replication_factor: u32,
 ) -> Result<Vec<Assignment>, PlacementError> {
-    let (replicas, count) = (replication_factor as usize, brokers.len());
+    let replicas = replication_factor as usize;
+    let count = brokers.len();
     if replicas == 0 || replicas > count {
         return Err(PlacementError { replication_factor, brokers: count });
     }
@@ -140,7 +141,8 @@ impl Share {
     /// Divides the replicas among the brokers. `leaders` has the position of each new partition's leader.
     fn of_all(brokers: &[BrokerLoad], leaders: &[usize], replicas: usize, seed: usize) -> Vec<Self> {
         let total = leaders.len() * replicas;
-        let (each, rest) = ((total / brokers.len()).cast_signed(), total % brokers.len());
+        let each = (total / brokers.len()).cast_signed();
+        let rest = total % brokers.len();
         let mut shares = vec![Self { leaders: 0, followers: each }; brokers.len()];
         for leader in leaders {
             shares[*leader].leaders += 1;

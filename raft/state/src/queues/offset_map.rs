@@ -96,7 +96,8 @@ impl OffsetMap {
         let lower_bounds = self.chunks.iter().map(|(base, chunk)| (chunk.value_min, Offset::new(*base)));
         let mut chunks: Vec<_> = lower_bounds.filter(|(value_min, _)| *value_min <= value_max).collect();
         chunks.sort_unstable();
-        let (mut found, mut bound) = (Vec::new(), (value_max, Offset::MAX));
+        let mut found = Vec::new();
+        let mut bound = (value_max, Offset::MAX);
         for (value_min, base) in chunks {
             if (value_min, base) > bound {
                 break;
@@ -160,25 +161,31 @@ impl OffsetMap {
 
     /// Encodes the map, as `raft/state/proto/queues.proto` describes it.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (mut bytes, mut next, mut previous) = (Vec::new(), 0, 0);
+        let mut bytes = Vec::new();
+        let mut next = 0;
+        let mut previous = 0;
         for (offset, value) in self.iter() {
             encode_varint(offset.get() - next, &mut bytes);
             encode_varint((value.abs_diff(previous) << 1) - u64::from(value < previous), &mut bytes);
-            (next, previous) = (offset.get() + 1, value);
+            next = offset.get() + 1;
+            previous = value;
         }
         bytes
     }
 
     /// Decodes a map; `None` if the bytes are malformed, or an offset or value is out of range.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let (mut map, mut next, mut previous) = (Self::default(), 0_u64, 0_u64);
+        let mut map = Self::default();
+        let mut next = 0_u64;
+        let mut previous = 0_u64;
         while !bytes.is_empty() {
             let offset = next.checked_add(decode_varint(&mut bytes).ok()?).filter(|sum| *sum < Offset::MAX.get())?;
             let zigzag = decode_varint(&mut bytes).ok()?;
             let difference = zigzag.div_ceil(2);
             let value =
                 if zigzag & 1 == 1 { previous.checked_sub(difference) } else { previous.checked_add(difference) };
-            (next, previous) = (offset + 1, value.filter(|value| *value <= Self::VALUE_MAX)?);
+            next = offset + 1;
+            previous = value.filter(|value| *value <= Self::VALUE_MAX)?;
             map.insert(Offset::new(offset), previous);
         }
         Some(map)

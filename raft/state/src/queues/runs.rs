@@ -58,7 +58,8 @@ impl Runs {
     /// Encodes the list. Each run starts with a varint: the distance from the end of the previous run, shifted left by
     /// one bit. If the lowest bit is set, the length of the run follows; otherwise the run has one offset.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (mut bytes, mut end) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut end = 0;
         for run in self.iter() {
             let distance = run.start.get() - end;
             encode_varint(distance << 1 | u64::from(run.count > 1), &mut bytes);
@@ -72,7 +73,8 @@ impl Runs {
 
     /// Decodes a list; `None` if the bytes are malformed or an offset is out of range.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let (mut runs, mut end) = (Vec::new(), 0_u64);
+        let mut runs = Vec::new();
+        let mut end = 0_u64;
         while !bytes.is_empty() {
             let first = decode_varint(&mut bytes).ok()?;
             let count = if first & 1 == 1 { decode_varint(&mut bytes).ok().filter(|count| *count > 1)? } else { 1 };

@@ -176,7 +176,8 @@ impl QueueState {
         self.message_ids.retain(|id| id.offset < offset);
         self.fenced_locks = self.fenced_locks.max(last_lock);
         let summary = &mut self.summary;
-        (summary.frontier, summary.known_from) = (offset, offset);
+        summary.frontier = offset;
+        summary.known_from = offset;
         (summary.delayed, summary.blocked) = Default::default();
         summary.endings.remove(offset..Offset::MAX);
         summary.results.remove(offset..Offset::MAX);

@@ -176,7 +176,9 @@ impl Stored<messages::Records> for RecordRun {
                 Some(Phase::InTransaction(messages::InTransaction { producer_id: producer_id.get(), cancelled }))
             }
         };
-        let (start, order, last_failure) = (self.start.get(), order.bits(), last_failure.stored());
+        let start = self.start.get();
+        let order = order.bits();
+        let last_failure = last_failure.stored();
         messages::Records {
             start,
             count: self.count,
@@ -209,7 +211,8 @@ impl Stored<messages::Records> for RecordRun {
                 is_cancelled: held.cancelled,
             },
         };
-        let (order, last_failure) = (RecordOrder::from_bits(order), Stored::restored(last_failure, field)?);
+        let order = RecordOrder::from_bits(order);
+        let last_failure = Stored::restored(last_failure, field)?;
         let first = UnsettledRecord { phase, attempts, releases, lock_id, order, last_failure };
         Ok(Self { start: Offset::new(start), count, first })
     }

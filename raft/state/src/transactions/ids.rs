@@ -145,7 +145,8 @@ impl TransactionalIds {
             TransactionStep::Init { nonce, .. } if *nonce != 0 && *nonce == state.nonce => return Ok(reply),
             TransactionStep::Init { timeout_ms, nonce, resume } => {
                 state.init(*resume, raise)?;
-                (state.timeout_ms, state.nonce) = (*timeout_ms, *nonce);
+                state.timeout_ms = *timeout_ms;
+                state.nonce = *nonce;
             }
             TransactionStep::Add { producer, participants, metadata_version } => {
                 state.check_current(*producer)?;
@@ -173,7 +174,8 @@ impl TransactionalIds {
             }
             TransactionStep::Apply(_) => return Err(TransactionError::NotOpen),
         }
-        (reply.producer, reply.number) = (next.unwrap_or(state.producer), state.number);
+        reply.producer = next.unwrap_or(state.producer);
+        reply.number = state.number;
         reply.decided = state.last.filter(|_| known.open().is_some() && state.open().is_none());
         state.updated_ms = state.updated_ms.max(command.time_ms);
         reply.evicted = self.make_room(id, bytes(id, &state).saturating_sub(bytes(id, &known)))?;
@@ -191,7 +193,8 @@ impl TransactionalIds {
         let TransactionStep::Init { timeout_ms, nonce, resume } = command.step else {
             return Err(TransactionError::UnknownId);
         };
-        let (producer, number) = (raise.fresh()?, TransactionNumber(index.get()));
+        let producer = raise.fresh()?;
+        let number = TransactionNumber(index.get());
         let state = TransactionalProducer {
             producer,
             resumable: resume,
@@ -218,7 +221,9 @@ impl TransactionalIds {
             // With the index, the numbers of a deleted id and of its successor differ.
             state.number = TransactionNumber(index.get().max(state.number.0.saturating_add(1)));
         }
-        let (producer_id, participants, metadata_version) = (state.producer.id, BTreeSet::new(), RaftIndex::ZERO);
+        let producer_id = state.producer.id;
+        let participants = BTreeSet::new();
+        let metadata_version = RaftIndex::ZERO;
         let new = ActiveTransaction { producer_id, began_ms, participants, metadata_version, outcome: None };
         let active = state.active.get_or_insert(new);
         if active.outcome.is_none() { Ok(active) } else { Err(TransactionError::Busy) }

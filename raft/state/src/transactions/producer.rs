@@ -178,7 +178,8 @@ impl TransactionalProducer {
         if self.open().is_some() {
             self.decide(Outcome::Abort, if resume.is_some() { EndCause::Producer } else { EndCause::Fenced }, next);
         }
-        (self.producer, self.resumable) = (next, resume);
+        self.producer = next;
+        self.resumable = resume;
         Ok(())
     }
 
@@ -236,7 +237,8 @@ impl TransactionalProducer {
         }
         self.last = Some(Decision { producer: self.producer, next, outcome, cause });
         if next != self.producer {
-            (self.resumable, self.producer) = (Some(self.producer), next);
+            self.resumable = Some(self.producer);
+            self.producer = next;
         }
     }
 }

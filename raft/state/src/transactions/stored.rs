@@ -81,7 +81,8 @@ impl Ledger {
             first_offset: range.start.get(),
             length: range.end.get() - range.start.get(),
         });
-        let (open, compacted_to) = (self.open.stored(), self.aborted.compacted_to.get());
+        let open = self.open.stored();
+        let compacted_to = self.aborted.compacted_to.get();
         messages::Ledger {
             open,
             ended: ended.collect(),

@@ -59,8 +59,8 @@ fn read_open(place: usize, open: v1::FetchOpen) -> Command {
     let mut start = start(&path, open.generation, open.end_offset, || {
         let topic = TopicSelector::from_field(open.topic.as_ref())?;
         let isolation = IsolationLevel::from_field(open.isolation_level)?;
-        let (partition, position) =
-            (Some((topic, PartitionId::new(open.partition))), Position::try_from(open.position)?);
+        let partition = Some((topic, PartitionId::new(open.partition)));
+        let position = Position::try_from(open.position)?;
         Ok(Target { partition, position, from_follower: open.from_follower, isolation, filter: None })
     });
     if let Ok(target) = &mut start.target

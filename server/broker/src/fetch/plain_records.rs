@@ -177,7 +177,8 @@ impl RecordsSession {
 
     /// Waits for records and reads them; returns `None` if the broker shuts down.
     async fn read(&mut self) -> Result<Option<()>, Box<v1::Error>> {
-        let (position, isolation) = (self.position, self.isolation);
+        let position = self.position;
+        let isolation = self.isolation;
         let mut readable_end = self.partition.readable_end(isolation);
         let removed = self.partition.removal();
         let ended_by = |code, message| Err(Box::new(v1::Error::new(code, message)));
@@ -193,7 +194,8 @@ impl RecordsSession {
             () = ended(&mut self.ending) => return Ok(None),
         };
         let limit = self.end.map_or(limit, |end| end.min(limit));
-        let (partition, read_seconds) = (Arc::clone(&self.partition), self.plane.metrics.read_seconds.clone());
+        let partition = Arc::clone(&self.partition);
+        let read_seconds = self.plane.metrics.read_seconds.clone();
         let read = move |chunk: Option<&ColdChunk>| {
             let started_at = Instant::now();
             let read = partition.read(chunk, isolation, &mut ReadPlace::at(position), limit, READ_BYTES);
@@ -224,7 +226,8 @@ impl RecordsSession {
     }
 
     fn decode_records(&mut self) -> Result<Vec<v1::Record>, Box<v1::Error>> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         let (several_bytes_max, single_bytes_max) = self.response_bytes_max;
         while bytes < RESPONSE_BYTES && !self.is_done() {
             let record = match self.next_record() {

@@ -108,7 +108,8 @@ struct Outgoing {
 impl FetchSession {
     pub fn new(plane: Arc<DataPlane>, access: Access, requests: CallStream<v1::FetchRequest>) -> Self {
         let counted = plane.metrics.stream("Fetch");
-        let (state, ending) = (FetchState::new(plane.config.fetch_partitions_max), plane.ending());
+        let state = FetchState::new(plane.config.fetch_partitions_max);
+        let ending = plane.ending();
         let cache_share = plane.cold.share();
         Self {
             plane,
@@ -248,7 +249,8 @@ impl FetchSession {
 
     fn locate(&mut self, locate: Locate) {
         let Locate { fetch_id, token, target } = locate;
-        let (plane, access) = (Arc::clone(&self.plane), self.access.clone());
+        let plane = Arc::clone(&self.plane);
+        let access = self.access.clone();
         let isolation = self.open.get(&fetch_id).map_or(target.isolation, |open| open.isolation);
         let open = self.open.get(&fetch_id).map(|open| (Arc::clone(&open.partition), open.permit.clone()));
         let lookup = async move {
@@ -260,7 +262,8 @@ impl FetchSession {
             let outcome = match found {
                 Ok((partition, permit)) => {
                     let located = locate::locate(&plane, &partition, target.position, isolation).await;
-                    let (from_follower, filter) = (target.from_follower, target.filter);
+                    let from_follower = target.from_follower;
+                    let filter = target.filter;
                     located.map(|located| LocatedPartition {
                         partition,
                         permit,
@@ -284,8 +287,10 @@ impl FetchSession {
             return located;
         }
         self.forget(fetch_id);
-        let (removed, elsewhere) = (partition.removal(), partition.log().read_elsewhere(from_follower));
-        let (plane, number) = (Arc::clone(&self.plane), partition.log().identity().partition);
+        let removed = partition.removal();
+        let elsewhere = partition.log().read_elsewhere(from_follower);
+        let plane = Arc::clone(&self.plane);
+        let number = partition.log().identity().partition;
         let revoked = self.access.revoked(&permit);
         let (ended, removal) = abortable(async move {
             let error = tokio::select! {

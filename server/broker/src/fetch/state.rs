@@ -210,7 +210,8 @@ impl FetchState {
             return Ok(());
         };
         let Phase::Locating { end, deferred } = &mut partition.phase else { return Ok(()) };
-        let (end, deferred) = (*end, std::mem::take(deferred));
+        let end = *end;
+        let deferred = std::mem::take(deferred);
         self.deferred -= deferred.len();
         match located {
             Err(error) => self.close(fetch_id, v1::FetchCloseReason::Failed, Some(*error), out),

@@ -60,7 +60,8 @@ impl HostedPartition {
     /// Wraps a replica, and counts its reads and writes in `traffic`.
     #[must_use]
     pub fn new(log: Arc<dyn ReplicatedLog>, settings: Arc<TopicSettings>, traffic: TopicTraffic) -> Self {
-        let (settings, removed) = (ArcSwap::new(settings), watch::Sender::new(false));
+        let settings = ArcSwap::new(settings);
+        let removed = watch::Sender::new(false);
         Self {
             log,
             settings,

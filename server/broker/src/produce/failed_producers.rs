@@ -105,7 +105,8 @@ impl FailedProducers {
         let Some((stamp, base_sequence)) = sequenced(stamp) else {
             return Ok(());
         };
-        let (count, epoch) = (self.failed.len(), stamp.epoch);
+        let count = self.failed.len();
+        let epoch = stamp.epoch;
         match self.failed.entry((topic.clone(), partition, stamp.id)) {
             Entry::Occupied(mut failed) if failed.get().epoch == epoch => {
                 let failed = failed.get_mut();

@@ -230,7 +230,8 @@ async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outco
         Ok(batch) => batch,
         Err(error) => return Outcome::Refused(error),
     };
-    let (records, bytes) = (batch.header().record_count(), batch.bytes().len());
+    let records = batch.header().record_count();
+    let bytes = batch.bytes().len();
     let commit = async {
         let pending = admission::append(plane, hosted, batch, None, Encoder::Own, None).await?;
         pending.await.map_err(Refusal::Log)

@@ -95,7 +95,8 @@ impl ProduceSession {
         encoder: Encoder,
         requests: CallStream<(v1::ProduceRequest, Joining)>,
     ) -> Self {
-        let (mut ending, counted) = (plane.ending(), plane.metrics.stream("Produce"));
+        let mut ending = plane.ending();
+        let counted = plane.metrics.stream("Produce");
         Self {
             plane,
             access,
@@ -280,7 +281,8 @@ impl ProduceSession {
     fn refuse(&mut self, info: BatchInfo, error: v1::Error, bytes: BytesInFlight) -> Result<(), CallError> {
         let mut queues = self.queues.iter_mut();
         if let Some((key, queue)) = queues.find(|(_, queue)| queue.is_of(&info.topic, info.partition)) {
-            let (key, hosted) = (*key, Arc::clone(queue.partition()));
+            let key = *key;
+            let hosted = Arc::clone(queue.partition());
             queue.push(info, hosted, bytes, Err(Box::new(error)));
             return self.start_next(key);
         }
@@ -303,7 +305,8 @@ impl ProduceSession {
             match content {
                 Err(error) => self.settle_refused(&pending, *error)?,
                 Ok((batch, terms)) => {
-                    let (plane, encoder) = (Arc::clone(&self.plane), self.encoder);
+                    let plane = Arc::clone(&self.plane);
+                    let encoder = self.encoder;
                     let append = async move {
                         let watcher = pending.info.trace.as_ref().map(|trace| BatchObserver::new(trace.share()));
                         let append = admission::append(&plane, &pending.hosted, batch, terms, encoder, watcher);
@@ -381,7 +384,8 @@ impl ProduceSession {
     }
 
     fn wait_for_commit(&mut self, batch: PendingBatch, pending: Pending) {
-        let (commit_seconds, taken_at) = (self.plane.metrics.commit_seconds.clone(), Instant::now());
+        let commit_seconds = self.plane.metrics.commit_seconds.clone();
+        let taken_at = Instant::now();
         let commit = async move {
             let completed = timeout_at(batch.info.deadline, pending).await;
             commit_seconds.observe(taken_at.elapsed().as_secs_f64());

@@ -34,7 +34,8 @@ impl MetadataState {
         // reassignment may bring the replica back, and must not treat it as caught up.
         let new = replicas.iter().filter(|replica| !staying.contains(replica)).copied();
         let joining = new.chain(old.joining).collect();
-        let (initial_voters, left) = (old.initial_voters, old.left);
+        let initial_voters = old.initial_voters;
+        let left = old.left;
         self.put_partition(log, Partition { replicas, is_moving: true, joining, leaving, initial_voters, left })?;
         let topic = self.settle_replicas_wanted(log.topic_id, brokers.len() < held_before);
         Ok(MetadataOutcome::ReplicasAssigned(topic))

@@ -71,7 +71,8 @@ impl MetadataState {
         if assignments.is_empty() {
             return Err(MetadataError::NoPartitions);
         }
-        let (expected, found) = (first_partition.get(), topic.partition_count());
+        let expected = first_partition.get();
+        let found = topic.partition_count();
         if expected != found {
             return Err(MetadataError::PartitionsChanged { name: topic.name.clone(), expected, found });
         }

@@ -46,9 +46,11 @@ impl MetadataState {
                 MetadataLimit::QueuePartitions.check(self.queue_partition_count + command.starts.len())?;
                 let topic = self.changeable_topic(command.topic_id)?;
                 if command.starts.len() > topic.partitions.len() {
-                    let (expected, found) = (command.starts.len(), topic.partitions.len());
+                    let expected = command.starts.len();
+                    let found = topic.partitions.len();
                     let count = |count| u32::try_from(count).unwrap_or(u32::MAX);
-                    let (expected, found) = (count(expected), count(found));
+                    let expected = count(expected);
+                    let found = count(found);
                     return Err(MetadataError::PartitionsChanged { name: topic.name.clone(), expected, found });
                 }
                 command.dead_letter_topic.map(|topic_id| self.changeable_topic(topic_id)).transpose()?;

@@ -21,7 +21,8 @@ impl MetadataState {
     pub(super) fn register_broker(&mut self, cluster: Cluster, command: &RegisterBroker) -> Applied {
         let broker_id = command.broker_id;
         if command.cluster_version_max < cluster.version {
-            let (knows, needs) = (command.cluster_version_max, cluster.version);
+            let knows = command.cluster_version_max;
+            let needs = cluster.version;
             return Err(MetadataError::BrokerTooOld { broker_id, knows, needs });
         }
         let removed = self.removed.get(&broker_id);

@@ -18,7 +18,9 @@ impl MetadataState {
     /// add a new member.
     pub(super) fn replace_replica(&mut self, log: LogIdentity, replica: ReplicaId) -> Applied {
         let (topic, old) = self.known_partition(log)?;
-        let (name, partition, mut new) = (topic.name.clone(), log.partition, old.clone());
+        let name = topic.name.clone();
+        let partition = log.partition;
+        let mut new = old.clone();
         let place = new.replicas.iter().position(|held| *held == replica);
         let Some(place) = place.filter(|_| !new.left.contains(&replica)) else { return Ok(MetadataOutcome::Unchanged) };
         if new.is_moving && !new.joining.contains(&replica) {
@@ -43,7 +45,8 @@ impl MetadataState {
     pub(super) fn recover_partition(&mut self, log: LogIdentity, broker_id: BrokerId) -> Applied {
         let (topic, old) = self.known_partition(log)?;
         let missing = || MetadataError::NoReplica { name: topic.name.clone(), partition: log.partition };
-        let (survivor, old) = (old.replica_on(broker_id).ok_or_else(missing)?, old.clone());
+        let survivor = old.replica_on(broker_id).ok_or_else(missing)?;
+        let old = old.clone();
         let others = old.replicas.iter().map(|replica| replica.broker()).filter(|other| *other != broker_id);
         let replicas = std::iter::once(broker_id).chain(others).map(|broker_id| self.next_replica(broker_id));
         let replicas: Vec<ReplicaId> = replicas.collect::<Result<_, _>>()?;

@@ -85,12 +85,14 @@ pub(crate) fn add_partitions(topic: u32, first: u32, brokers: &[&[u32]]) -> Meta
 }
 
 pub(crate) fn assign(topic: u32, partition: u32, brokers: &[u32]) -> MetadataCommand {
-    let (topic_id, partition) = (topic_id(topic), PartitionId::new(partition));
+    let topic_id = topic_id(topic);
+    let partition = PartitionId::new(partition);
     MetadataCommand::AssignReplicas { topic_id, partition, assignment: assignments(&[brokers]).remove(0) }
 }
 
 pub(crate) fn moved(topic: u32, partition: u32, replicas: &[ReplicaId]) -> MetadataCommand {
-    let (topic_id, partition) = (topic_id(topic), PartitionId::new(partition));
+    let topic_id = topic_id(topic);
+    let partition = PartitionId::new(partition);
     MetadataCommand::ReplicasMoved { topic_id, partition, replicas: replicas.to_vec() }
 }
 
@@ -107,7 +109,8 @@ pub(crate) fn replace_replica(topic: u32, partition: u32, replica: ReplicaId) ->
 }
 
 pub(crate) fn recover(topic: u32, partition: u32, broker: u32) -> MetadataCommand {
-    let (topic_id, partition) = (topic_id(topic), PartitionId::new(partition));
+    let topic_id = topic_id(topic);
+    let partition = PartitionId::new(partition);
     MetadataCommand::RecoverPartition { topic_id, partition, broker_id: broker_id(broker) }
 }
 
@@ -144,10 +147,11 @@ pub(crate) fn put_queue(name: &str, topic: u32, starts: &[u64], configs: &[Confi
 }
 
 pub(crate) fn schedule(cron: &str, after_ms: i64) -> crate::metadata::Schedule {
-    let (producer, partition) =
-        (tidelog_proto::ids::ProducerId::new(after_ms.unsigned_abs()), tidelog_proto::ids::PartitionId::new(0));
+    let producer = tidelog_proto::ids::ProducerId::new(after_ms.unsigned_abs());
+    let partition = tidelog_proto::ids::PartitionId::new(0);
     let cursor = crate::metadata::ScheduleCursor { after_ms, producer, partition, sequence: 0, last_ms: None };
-    let (cron, time_zone) = (cron.to_owned(), "UTC".to_owned());
+    let cron = cron.to_owned();
+    let time_zone = "UTC".to_owned();
     crate::metadata::Schedule { cron, time_zone, task: bytes::Bytes::new(), owner: None, cursor }
 }
 

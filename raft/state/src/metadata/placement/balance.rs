@@ -154,7 +154,8 @@ impl Layout {
         load: impl Fn(&Self, usize) -> (u64, T),
         improve: impl Fn(&mut Self, usize, usize) -> bool,
     ) -> bool {
-        let (mut givers, mut has_moved): (Vec<usize>, _) = ((0..self.broker_count()).collect(), false);
+        let mut givers: Vec<usize> = (0..self.broker_count()).collect();
+        let mut has_moved = false;
         while let Some(from) = givers.iter().copied().max_by_key(|from| load(self, *from)) {
             let most = load(self, from).0.saturating_sub(tolerance);
             let loads: Vec<_> = (0..self.broker_count()).map(|broker| load(self, broker)).collect();

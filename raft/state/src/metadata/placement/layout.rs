@@ -150,7 +150,8 @@ impl Layout {
             Scope::All => 0..self.partitions.len(),
         };
         let skipped = scatter([self.changes]).checked_rem((end - start) as u64).unwrap_or(0);
-        let (first, held) = (start + usize::try_from(skipped).unwrap_or(0), &self.brokers[broker].held);
+        let first = start + usize::try_from(skipped).unwrap_or(0);
+        let held = &self.brokers[broker].held;
         held.range(first..end).chain(held.range(start..first)).copied()
     }
 

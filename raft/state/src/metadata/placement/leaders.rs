@@ -13,7 +13,8 @@ impl Layout {
     /// A broker with too many may share no partition with one that has too few. The leadership then passes along a
     /// chain of brokers, each of which gains one and loses one.
     pub(super) fn level_leaders(&mut self, scope: Scope) -> bool {
-        let (mut givers, mut has_moved): (Vec<usize>, _) = ((0..self.broker_count()).collect(), false);
+        let mut givers: Vec<usize> = (0..self.broker_count()).collect();
+        let mut has_moved = false;
         loop {
             let leaders = |broker: usize| (self.counts(broker, scope).leaders, self.counts(broker, Scope::All).leaders);
             let fewest = (0..self.broker_count()).map(|broker| leaders(broker).0).min().unwrap_or(0);
@@ -43,7 +44,8 @@ impl Layout {
     /// fewer than `fewest`.
     fn find_taker(&self, from: usize, scope: Scope, fewest: u32) -> (Option<usize>, Reached) {
         let leaders = |broker: usize, scope: Scope| self.counts(broker, scope).leaders;
-        let (mut reached, mut queue) = (Reached::from_iter([(from, None)]), VecDeque::from([from]));
+        let mut reached = Reached::from_iter([(from, None)]);
+        let mut queue = VecDeque::from([from]);
         while let Some(giver) = queue.pop_front() {
             for partition in self.held(giver, scope).filter(|partition| self.brokers_of(*partition)[0] == giver) {
                 let topic = self.topic_of(partition);

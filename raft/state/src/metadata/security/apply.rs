@@ -86,7 +86,8 @@ impl Security {
         match command {
             SecurityCommand::Initialize { verifiers } if brokers.is_empty() => {
                 self.put_admin(admin(), verifiers);
-                (self.mode, self.brokers_authenticate) = (AccessMode::Login, true);
+                self.mode = AccessMode::Login;
+                self.brokers_authenticate = true;
             }
             SecurityCommand::Initialize { .. } => {}
             SecurityCommand::Recover { name, verifiers, now_ms } => {
@@ -160,7 +161,8 @@ impl Security {
         user.ended_sessions.retain(|ended_ms| *ended_ms > now_ms && *ended_ms != expires_ms);
         user.ended_sessions.push(expires_ms);
         if user.ended_sessions.len() > ENDED_SESSIONS_MAX {
-            (user.generation, user.ended_sessions) = (generation, Vec::new());
+            user.generation = generation;
+            user.ended_sessions = Vec::new();
         }
         Ok(())
     }
@@ -172,8 +174,12 @@ impl Security {
         self.common_rules.retain(|rule| !locks_out(rule));
         self.tokens.retain(|_, token| token.user != name);
         let user = Arc::make_mut(self.users.entry(name).or_default());
-        (user.roles, user.rules, user.certificate_names) = ([admin()].into(), BTreeSet::new(), BTreeSet::new());
-        (user.verifiers, user.enabled, user.generation) = (verifiers, true, self.version + 1);
+        user.roles = [admin()].into();
+        user.rules = BTreeSet::new();
+        user.certificate_names = BTreeSet::new();
+        user.verifiers = verifiers;
+        user.enabled = true;
+        user.generation = self.version + 1;
     }
 
     fn alter_user(&mut self, change: UserChange) -> Result<(), SecurityError> {
@@ -245,7 +251,8 @@ impl Security {
 
     /// Checks the limits, which keep the encoded state below 20 MB and each list below the size of a response.
     pub(super) fn check_limits(&self) -> Result<(), SecurityError> {
-        let (users, tokens) = (|| self.users.values(), || self.tokens.values());
+        let users = || self.users.values();
+        let tokens = || self.tokens.values();
         let rules = users().map(|user| user.rules.len()).chain(self.roles.values().map(|role| role.rules.len()));
         let held = users().map(|user| user.roles.len()).chain(tokens().map(|token| token.roles.len()));
         let mut tokens_by_user = HashMap::<&Name, usize>::new();
