@@ -129,9 +129,11 @@ impl Consumer {
         let sessions = group.as_ref().map(|_| cluster.for_sessions(&coordinator_topic()));
         let has_session_thread = sessions.as_ref().is_some_and(|sessions| sessions.has_own_thread());
         let fetching = Arc::new(ConsumerShared::new(fetcher, has_session_thread));
+
         let member = group.zip(sessions).map(|(group, sessions)| {
             MemberHandle::start(Admin::new(Arc::clone(&cluster)), sessions, Arc::clone(&fetching), group)
         });
+
         let monitor = Monitor { cluster: Arc::clone(&cluster), fetching: Arc::clone(&fetching), topics };
         let fetch_task = FetchTask::new(cluster, Arc::clone(&fetching), rack);
         let task = tokio::spawn(async move {
@@ -141,6 +143,7 @@ impl Consumer {
                 () = monitor.run() => {}
             }
         });
+
         Self {
             fetching,
             current: None,
@@ -317,14 +320,16 @@ impl Consumer {
     /// See [`Consumer::close`].
     pub async fn close_after_failure(mut self) -> Result<(), CallError> {
         self.current = None;
-        // The member must still store where a new group starts.
+        // Stop waiting for the start hook, because the member must still commit where a new group starts.
         self.starts = None;
         self.fetching.state.lock().fetcher.ask_for_starts(false);
         self.fetching.wake.notify_one();
+
         let committed = match self.member.take() {
             Some(member) => member.leave(&self.fetching).await,
             None => Ok(()),
         };
+
         self.stop();
         if let Some(task) = self.task.take() {
             task.await.map_err(|_| CallError::Closed)?;
@@ -353,12 +358,13 @@ impl Consumer {
         }
     }
 
-    /// Checks whether the consumer is a group member with this setting.
+    /// Checks whether the consumer is a group member that commits in this mode.
     fn commits(&self, auto_commit: AutoCommit) -> bool {
         self.member.as_ref().is_some_and(|member| member.auto_commit == auto_commit)
     }
 
-    /// Counts a returned record or batch that may be the input of a transaction.
+    /// Counts a returned record or batch that may be the input of a transaction, so that a commit can detect that it
+    /// would skip aborted input.
     fn count_input(&self) {
         if let Some(current) = self.current.as_ref().filter(|_| self.commits(AutoCommit::Off)) {
             self.fetching.input.lock().count(current.slot);
@@ -380,6 +386,7 @@ impl Consumer {
         if let Some(starts) = &mut self.starts {
             starts.advance(&self.fetching, context);
         }
+
         let Some(member) = &self.member else { return Poll::Ready(()) };
         member.activity.note();
         let now = self.fetching.session_time();
@@ -419,6 +426,7 @@ impl Consumer {
                     }
                 }
             }
+
             let (slot, batch, hold) = match ready!(self.poll_batch(context, |_| false)) {
                 None => return Poll::Ready(None),
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
@@ -444,6 +452,7 @@ impl Consumer {
             self.count_input();
             return Poll::Ready(Some(Ok(ConsumedBatch { from, ..records.batch })));
         }
+
         let Some(found) = ready!(self.poll_batch(context, |_| false)) else { return Poll::Ready(None) };
         Poll::Ready(Some(found.map(|(slot, batch, hold)| {
             self.current = Some(Current { slot, records: None, next: batch.next_offset(), hold });
@@ -462,11 +471,13 @@ impl Consumer {
         if !state.lost.is_empty() && self.fetching.has_session() {
             state.lost.clear();
         }
+
         let popped = if state.holds_records_back { None } else { state.fetcher.pop_except(is_excluded) };
         let is_yielding = matches!(&popped, Some(Ok((slot, _))) if state.fetcher.assignment(*slot).is_yielding);
         if is_yielding || (popped.is_some() && state.fetcher.credit.has_grants()) {
             self.fetching.wake.notify_one();
         }
+
         match popped {
             Some(popped) => Poll::Ready(Some(popped.map(|(slot, batch)| {
                 let progress = state.fetcher.assignment(slot).progress.clone();
@@ -535,6 +546,7 @@ impl Consumer {
         if !unknown.is_empty() {
             member.admin.check_offsets(&unknown, &BTreeMap::new()).await.map_err(CommitError::of_check)?;
         }
+
         let slots: Vec<_> = offsets.iter().filter_map(|it| self.slot(&it.topic, it.partition).ok()).collect();
         member.commits.commit(Some(offsets)).await?;
         for slot in slots {
@@ -585,6 +597,7 @@ impl Consumer {
             Some(member) if member.auto_commit != AutoCommit::Off => progress.mark(next),
             _ => {}
         };
+
         let is_its_batch = |records: &ConsumedRecords| {
             records.batch.partition == record.partition && Arc::ptr_eq(&records.batch.topic, &record.topic)
         };

@@ -136,6 +136,7 @@ impl Producer {
         let trace = record.trace;
         #[cfg(feature = "opentelemetry")]
         let (trace, span) = SendSpan::start(&record.topic, trace);
+
         let topic = record.topic.as_str();
         let headers = record.borrowed_headers();
         let record = record.borrowed(&headers);
@@ -282,6 +283,7 @@ impl Producer {
             Some(topic) => topic,
             None => self.find_topic(name, deadline).await?,
         };
+
         let permits = u32::try_from(bytes).ok().filter(|_| bytes <= self.buffer_bytes);
         let Some(permits) = permits else {
             return Err(SendError::RecordTooLarge {
@@ -291,6 +293,7 @@ impl Producer {
                 bytes_max: self.buffer_bytes as u64,
             });
         };
+
         // The semaphore is fair, so waiting calls get buffer space in the order in which they arrived. Free space is
         // taken outside the timeout, which could expire while the runtime makes this task yield.
         let room = match self.gathering.room.try_acquire_many(permits) {
@@ -343,7 +346,8 @@ impl Producer {
 
     /// Fails the remaining records of a transaction, without waiting.
     pub(crate) fn discard(&self) {
-        // If the queue is full, the next transaction discards them.
+        // If the command queue is full, the command is dropped. The next transaction then discards the records when it
+        // begins.
         drop(self.commands.try_send(Command { action: Action::Discard, reply: oneshot::channel().0 }));
     }
 

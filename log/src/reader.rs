@@ -151,6 +151,7 @@ impl LogReader {
         if end <= self.shared.stable().index {
             return Ok(());
         }
+
         let known = self.shared.frame_ends.lock().take(end);
         let stable = if end == view.end.index {
             let active = view.segments.len() - 1;
@@ -184,7 +185,8 @@ impl LogReader {
     /// See [`LogReader::read`]. `place` then keeps its offset.
     pub fn read_on(&self, place: &mut ReadPlace, limit: Offset, max_bytes: u64) -> Result<ReadBatches, ReadError> {
         match self.read_at(place, limit, max_bytes) {
-            // A lookup passes damaged frames that have no records.
+            // The cached position may be at a damaged frame that has no records. A lookup by offset skips such a frame,
+            // so try again without the position.
             Err(ReadError::Damaged(_)) if place.has_position() => {
                 *place = ReadPlace::at(place.offset());
                 self.read_at(place, limit, max_bytes)
@@ -193,6 +195,7 @@ impl LogReader {
         }
     }
 
+    /// Reads batches from `place`, across segments, and advances `place` if the read succeeds.
     fn read_at(&self, place: &mut ReadPlace, limit: Offset, max_bytes: u64) -> Result<ReadBatches, ReadError> {
         let from = place.offset();
         let (found, next) = self.with_view(|view, stable| {
@@ -203,6 +206,7 @@ impl LogReader {
                     log_end_offset: view.end.offset,
                 });
             }
+
             let limit = limit.min(view.end.offset);
             let mut found = ReadBatches { batches: Vec::new(), next_offset: from };
             let mut next = ReadPlace::at(from);
@@ -226,6 +230,7 @@ impl LogReader {
                 }
                 Ok(())
             };
+
             match read() {
                 Err(error) if found.batches.is_empty() => Err(error),
                 // If an error follows intact batches, return those batches. The next read starts at the damage and
@@ -233,6 +238,7 @@ impl LogReader {
                 Ok(()) | Err(_) => Ok((found, next)),
             }
         })?;
+
         *place = if next.offset() == found.next_offset { next } else { ReadPlace::at(found.next_offset) };
         Ok(found)
     }
@@ -267,6 +273,7 @@ impl LogReader {
                     end_index: view.end.index,
                 });
             }
+
             let mut frames = Vec::new();
             let mut read_bytes = 0;
             let mut read = || {
@@ -284,6 +291,7 @@ impl LogReader {
                 }
                 Ok(())
             };
+
             match read() {
                 Err(error) if frames.is_empty() => Err(error),
                 // If an error follows intact entries, return those entries. The next read starts at the damage and
@@ -365,6 +373,7 @@ impl LogReader {
             let stable = self.shared.stable();
             let view = self.shared.view.load();
             let outcome = read(&view, stable);
+
             let now = self.shared.view.load();
             let truncated = now.truncations != view.truncations;
             let replaced = !Arc::ptr_eq(&now.segments, &view.segments);
@@ -382,10 +391,11 @@ impl LogReader {
         }
     }
 
+    /// Finds the byte position at which the entries below `end` end.
     fn stable_end_before(&self, view: &LogView, end: RaftIndex) -> Result<CommittedEnd, ReadError> {
         let number = view.segment_of_index(RaftIndex::new(end.get().saturating_sub(1)));
         let stable = self.shared.stable();
-        // The end of a sealed segment needs no read, so damage to its last frame does not hide it.
+        // The end of a sealed segment is known without a read, so the committed end can pass a damaged last frame.
         let ends_segment = view.segments.get(number + 1).is_some_and(|next| next.base_index() == end);
         let position_bytes =
             if ends_segment { view.segment_bytes(number) } else { position_of_index(view, stable, number, end)? };
@@ -428,6 +438,7 @@ fn read_segment(
             found.next_offset = found.next_offset.max(limit);
             return Ok(true);
         }
+        // An internal entry has no records, and so no offsets.
         if meta.next_offset == meta.base_offset {
             cursor.skip(&meta);
             continue;
@@ -474,6 +485,7 @@ fn first_record_since(
         if meta.base_offset >= range.end {
             return Ok(None);
         }
+
         let (position_bytes, _) = cursor.place();
         let frame = cursor.take(&meta)?;
         let Some(batch) = frame.batch() else { continue };

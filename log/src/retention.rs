@@ -10,8 +10,8 @@ use crate::continuity::FrameMeta;
 use crate::reader::{LogReader, SegmentInfo};
 use crate::segment::Segment;
 
-/// An append time that is at most this far ahead is taken as true: its entry is just newer than the caller's reading of
-/// the clock.
+/// An append time that is at most this far in the future is trusted: the entry may simply have been appended after the
+/// caller read the clock.
 const AHEAD_MAX_MS: i64 = 60 * 60 * 1000;
 
 /// The new log start: the first offset and the first Raft index to keep. It is replicated as a log-start entry and then
@@ -84,6 +84,7 @@ impl ActiveSegment {
         if self.end_offset <= self.base_offset {
             return false;
         }
+
         let policy = config.cleanup_policy;
         let is_surplus =
             policy.deletes() && config.retention_bytes.is_some_and(|kept_bytes| self.log_bytes > kept_bytes);
@@ -97,8 +98,8 @@ impl ActiveSegment {
 }
 
 impl Segment {
-    /// Returns an upper bound for the time of the last append to this sealed segment. The time of its file is none: it
-    /// comes from the local wall clock, which may have been behind.
+    /// Returns an upper bound for the time of the last append to this sealed segment. The modification time of its file
+    /// is no such bound, because it comes from the local wall clock, which may have been behind.
     fn sealed_by_ms(&self, now_ms: i64) -> i64 {
         let known_for = self.context.environment.monotonic().saturating_sub(self.known_since);
         now_ms.saturating_sub(i64::try_from(known_for.as_millis()).unwrap_or(i64::MAX))
@@ -119,6 +120,7 @@ impl LogReader {
         if active.end_offset <= active.base_offset || !active.first_append_time_ms.is_none_or(is_old) {
             return start;
         }
+
         // Ignore a read error: the reader reports damage itself, and older segments must still be deleted.
         let last_ms = self.last_record_append_time_ms().ok().flatten();
         let is_expired = last_ms.is_some_and(is_old);
@@ -217,6 +219,7 @@ impl LogReader {
         if active.is_due(view.log_start_offset, config, now_ms) {
             return true;
         }
+
         let is_old = |time_ms| config.retention_ms.is_some_and(|retention_ms| age_ms(now_ms, time_ms) > retention_ms);
         let is_active_old = active.end_offset > active.base_offset && active.first_append_time_ms.is_none_or(is_old);
         let is_first_due = view.segments[0].summary.is_some_and(|first| {

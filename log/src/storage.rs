@@ -131,12 +131,14 @@ impl Storage {
         let journal = AppendJournal::open(Arc::clone(&environment), dir).map_err(io_error)?;
         let disk_bytes = environment.total_bytes(dir).map_err(io_error)?;
         let filesystem = environment.open_filesystem(dir).map_err(io_error)?;
+
         let queues = Queues::new(config.queue_bytes_max, config.queue_requests_max);
         let is_reliable = filesystem.flushes_drive() && filesystem.reports_failed_writes();
         let syncfs_files_min = config.syncfs_files_min.filter(|_| is_reliable);
         let config = StorageConfig { syncfs_files_min, ..config };
         let commit = GroupCommit::new(config, disk_bytes, environment.processors());
         let shared = Arc::new(Shared::new(Arc::clone(&environment), queues, commit));
+
         let metrics = StorageMetrics::new();
         let parts = TaskParts {
             environment: Arc::clone(&environment),
@@ -154,6 +156,7 @@ impl Storage {
         }
         let housekeeper = Box::new(Housekeeper::new(parts));
         shared.set_task(HOUSEKEEPER, environment.spawn("housekeeper", housekeeper).map_err(io_error)?);
+
         Ok(Self { shared, metrics, journal })
     }
 

@@ -69,7 +69,8 @@ impl LogView {
 
 /// Holds the newest view. The lock covers only the copy of a pointer.
 ///
-/// `ArcSwap` would visit a slot of every thread for each append, on the one thread that writes all logs.
+/// `ArcSwap` is slower here: each store visits a slot of every thread, and the one thread that writes all logs stores a
+/// view for each append.
 #[derive(Debug)]
 pub(crate) struct CurrentView(Mutex<Arc<LogView>>);
 
@@ -99,6 +100,7 @@ pub(crate) struct SharedLog {
     pub(crate) stable: Mutex<CommittedEnd>,
     /// Keeps a truncation from running while the committed end advances, so that committed entries are never truncated.
     pub(crate) moving: Mutex<()>,
+    /// Where the newest frames end, so that the committed end can advance without reading the segment.
     pub(crate) frame_ends: Mutex<FrameEnds>,
     /// Whether synced entries stay in the page cache. It is only a hint, so its ordering is relaxed.
     pub(crate) expects_reads: AtomicBool,

@@ -38,12 +38,12 @@ use crate::segment::{Segment, SegmentContext, SegmentIndexes};
 use crate::view::{CurrentView, LogEnd, LogView, SharedLog};
 use crate::writer::turn::CompactionTurns;
 
-/// A segment with this many unsynced bytes is synced itself. Appends wait for that sync on all replicas at the same
-/// time, so it must be short.
+/// Once a segment has this many unsynced bytes, the segment is synced instead of the journal. Appends wait for that
+/// sync on all replicas at the same time, so it must be short.
 const UNSYNCED_BYTES_MAX: u64 = 256 * 1024;
 
-/// Pages are evicted in aligned steps of this size, that of the kernel's largest page. At least one step stays cached,
-/// for the consumers that arrive if the replica becomes the leader.
+/// Pages are evicted in aligned steps of this size, which is the size of the kernel's largest page. At least one step
+/// stays cached, for the consumers that arrive if the replica becomes the leader.
 const EVICTION_STEP_BYTES: u64 = 2 * 1024 * 1024;
 
 /// Appends to one partition's log, truncates it, and advances its start.
@@ -62,7 +62,7 @@ pub struct LogWriter {
     active: ActiveSegment,
     /// A copy of the checkpoint that is on disk.
     pub(crate) checkpoint: Checkpoint,
-    /// Every entry below this index is durable in its segment.
+    /// Every entry below this index is durable in its segment. Later entries may be durable in the append journal.
     durable_end: RaftIndex,
     journal_use: JournalUse,
     /// How often the log has been truncated. Readers see the same count in their view.
@@ -158,8 +158,8 @@ pub(crate) struct JournalUse {
     pub(crate) journal: Option<AppendJournal>,
     /// The key in the checkpoint that is on disk.
     pub(crate) key: Option<JournalKey>,
-    /// Whether an earlier writer chose the key. Its records may describe a tail that recovery has truncated, so the
-    /// key is replaced before the log changes.
+    /// Whether an earlier writer chose the key. That writer's journal records may describe a tail that recovery has
+    /// truncated, so the key is replaced before the log changes.
     pub(crate) is_inherited: bool,
     /// Every entry below this index is durable in the segments, or in the journal under this key.
     pub(crate) journaled_end: RaftIndex,
@@ -170,7 +170,7 @@ impl JournalUse {
         Self { journal, key: None, is_inherited: false, journaled_end: RaftIndex::ZERO }
     }
 
-    /// Returns the key for a checkpoint that voids all earlier records of the log.
+    /// Returns a new key. Once a checkpoint has it, recovery ignores all earlier journal records of this log.
     pub(crate) fn new_key(&self) -> Option<JournalKey> {
         self.journal.as_ref()?.new_key()
     }
@@ -200,6 +200,7 @@ impl LogWriter {
             poison_listener: OnceLock::new(),
             freed: Mutex::default(),
         });
+
         Self {
             roll_limits: config.roll_limits(context.identity),
             context,
@@ -311,8 +312,10 @@ impl LogWriter {
     /// The sync or an earlier write or sync failed: the log is poisoned.
     pub fn finish_sync(&mut self, pending: &PendingSync, outcome: io::Result<()>) -> Result<(), WriteError> {
         self.poison_on_error(outcome)?;
-        // After a failed sync, a later one succeeds without writing the lost pages.
+        // A successful sync proves nothing after an earlier failure, because the kernel does not write the lost pages
+        // again.
         self.usable()?;
+
         // A truncation during the sync may have replaced synced entries by others.
         if pending.truncations == self.truncations {
             self.durable_end = self.durable_end.max(pending.end_index);
@@ -335,10 +338,12 @@ impl LogWriter {
     /// A write or sync failed. When the log is next opened, it is recovered as after a crash.
     pub fn close(mut self) -> Result<(), WriteError> {
         self.sync()?;
+
         let summary = self.active.tail.summary();
         let last_segment = self.active_name();
         let outcome = self.finish_active(summary);
         self.poison_unless_passing(outcome)?;
+
         let clean_end = Some(CleanEnd { last_segment, position_bytes: summary.log_bytes });
         let checkpoint = Checkpoint { durable_end: self.durable_end, clean_end, ..self.checkpoint };
         self.replace_checkpoint_and_key(checkpoint, None)
@@ -362,10 +367,12 @@ impl LogWriter {
         std::mem::swap(&mut self.staging, staging);
     }
 
+    /// Fails if the log is poisoned.
     pub(crate) fn usable(&self) -> Result<(), WriteError> {
         if self.poisoned { Err(WriteError::Poisoned) } else { Ok(()) }
     }
 
+    /// Poisons the log if `outcome` is an error, because the content of the disk is then unknown.
     pub(crate) fn poison_on_error<T>(&mut self, outcome: io::Result<T>) -> Result<T, WriteError> {
         outcome.map_err(|error| {
             self.poison_for(&error);
@@ -399,13 +406,14 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Returns whether the checkpoint has what an earlier writer left: the clean-shutdown marker, or its journal key.
+    /// Returns whether the checkpoint still has the clean-shutdown marker or the journal key of an earlier writer.
     pub(crate) fn is_unclaimed(&self) -> bool {
         self.checkpoint.clean_end.is_some() || self.journal_use.is_inherited
     }
 
     /// Clears the clean-shutdown marker, and replaces the journal key of an earlier writer. This must happen before the
-    /// log is first changed.
+    /// log is first changed. Otherwise, after a crash, recovery would trust a marker or journal records that are out of
+    /// date.
     pub(crate) fn claim(&mut self) -> Result<(), WriteError> {
         if !self.is_unclaimed() {
             return Ok(());
@@ -417,6 +425,7 @@ impl LogWriter {
         self.segments.last().map(|segment| segment.name).expect("a log has an active segment")
     }
 
+    /// Publishes a new view, after the segments or the log start have changed.
     pub(crate) fn publish(&self) {
         let view = view_of(&self.segments, &self.active, &self.checkpoint, self.truncations);
         self.shared.view.store(Arc::new(view));
@@ -455,6 +464,7 @@ impl LogWriter {
         if self.poisoned || !is_new || self.is_unclaimed() {
             return None;
         }
+
         let checkpoint = Checkpoint { durable_end: self.durable_end, ..self.checkpoint };
         let key = self.journal_use.key.or_else(|| self.journal_use.new_key());
         Some(PendingCheckpoint { context: Arc::clone(&self.context), checkpoint, key })
@@ -513,7 +523,8 @@ impl LogWriter {
         self.durable_end.max(self.journal_use.journaled_end)
     }
 
-    /// Returns whether the log no longer needs its records with this key and entries below `end_index`.
+    /// Returns whether the log no longer needs the journal records that have this key and end at `end_index`. That is
+    /// so once the key has been replaced, or the segments have those entries durably.
     pub(crate) fn is_independent_of(&self, key: JournalKey, end_index: RaftIndex) -> bool {
         self.journal_use.key != Some(key) || self.durable_end >= end_index
     }
@@ -535,6 +546,7 @@ impl LogWriter {
         let end = self.active.tail.mark();
         let start = std::mem::replace(&mut self.active.covered, end);
         let Some(key) = self.usable_key().filter(|_| may_journal) else { return (self.begin_sync(), None) };
+
         let range = SegmentRange {
             file: Arc::clone(&self.active.file),
             identity: self.identity(),
@@ -557,8 +569,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Replaces the checkpoint and its key, which voids the log's records. The segments must have all entries that the
-    /// log is to keep.
+    /// Replaces the checkpoint and its key, so that recovery ignores the log's earlier journal records. All entries
+    /// that the log must keep have to be durable in the segments first.
     fn replace_checkpoint_and_key(
         &mut self,
         checkpoint: Checkpoint,
@@ -574,10 +586,11 @@ impl LogWriter {
 
 // Eviction: the writer drops synced pages from the page cache if its log has no readers, as on most followers.
 //
-// The page cache then holds what consumers read, and the next writes reuse these pages, which is far cheaper than to
-// fill fresh ones. Direct I/O would save a little more, but the writing thread would wait for the disk.
+// The page cache then holds what consumers read. The next writes also reuse the evicted pages, which is far cheaper
+// than filling fresh ones. Direct I/O would save a little more, but the writing thread would wait for the disk.
 impl LogWriter {
-    /// Evicts pages of the active segment, which is synced up to `synced_bytes`.
+    /// Evicts synced pages of the active segment from the page cache, unless the log has readers. The segment is synced
+    /// up to `synced_bytes`.
     fn evict(&mut self, synced_bytes: u64) {
         let end = (synced_bytes.min(self.active.tail.position_bytes) / EVICTION_STEP_BYTES).saturating_sub(1)
             * EVICTION_STEP_BYTES;
@@ -589,6 +602,7 @@ impl LogWriter {
 }
 
 impl Drop for LogWriter {
+    /// Makes the journal keep the entries that are durable only there, until the log is opened again.
     fn drop(&mut self) {
         if let Some(journal) = &self.journal_use.journal
             && self.journal_use.journaled_end > self.durable_end

@@ -219,6 +219,7 @@ impl Replica {
         let files = parts.state_files().await.map_err(OpenGroupError::Io)?;
         let purged = parts.hard_states.get(parts.identity).purged.map(|mark| mark.index);
         let stored = newest_state(files.clone(), parts.reader.end_index(), purged).await?;
+
         let identity = parts.identity;
         let replica = parts.replica;
         let peers = parts.peers;
@@ -242,8 +243,10 @@ impl Replica {
         let begun = begin(&mut store, replica, &parts.founding, known.as_ref()).await;
         let is_preferred = begun.map_err(OpenGroupError::Io)?;
         let first_term = parts.hard_states.get(identity).vote.map_or(0, |vote| vote.term.get());
+
         repair::watch_over(&log, &peers);
         let raft = start_raft(replica, &peers, &log, store, state).await?;
+
         let open = Open {
             replica,
             raft,
@@ -260,6 +263,7 @@ impl Replica {
         repair::enable(&open.log).await;
         let follower = health::monitor(&peers, open.clone(), parts.leadership, won);
         failure_detector::start(&peers);
+
         let Open { raft, leadership, given_up, log, is_cut_off, progress, .. } = open;
         Ok(Self {
             id: replica,
@@ -309,11 +313,13 @@ impl Replica {
             );
             return Err(ProduceError::NoRecords);
         }
+
         self.accepting()?;
         Lease::new(self.raft.clone(), self.peers.clone()).renew().await;
         let (sender, outcome) = oneshot::channel();
         let answer = WriteResponder::new(move |outcome| drop(sender.send(outcome)));
         self.raft.client_write_ff(proposal, Some(answer)).await.map_err(|_| ProduceError::Stopped)?;
+
         let outcome = match select(outcome, Box::pin(self.log.stalls.began())).await {
             Either::Left((outcome, _)) => outcome.map_err(|_| ProduceError::Stopped)?,
             Either::Right(((), _)) => return Err(self.log.stalls.refusal()),
@@ -362,6 +368,7 @@ impl Replica {
         let raft_start = reader.raft_start();
         let segments = reader.segments();
         let needed = self.needed_by_others().filter(|_| release == Release::Applied).into_iter().chain(held).min();
+
         let files = self.files.clone();
         let truncated = self.truncated.clone();
         let purged = raft_start.get().checked_sub(1).map(RaftIndex::new);
@@ -373,6 +380,7 @@ impl Replica {
             files.list()
         });
         let written = written.await??;
+
         let ends = segments
             .iter()
             .filter_map(|segment| segment.summary)
@@ -385,6 +393,7 @@ impl Replica {
         let Some(last) = ends.filter(|last| written.binary_search(last).is_ok() || is_due(last)).last() else {
             return Ok(());
         };
+
         let Some(covering) = self.snapshot_covering(last).await? else { return Ok(()) };
         advance_snapshot(&self.chosen_snapshot, covering);
         let trigger = self.raft.trigger();
@@ -394,6 +403,7 @@ impl Replica {
         if snapshot.wait_until(is_reached).await.is_err() {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
+
         self.log.released_end.store(last.get() + 1, Ordering::Relaxed);
         trigger.purge_log(last.get()).await.map_err(io::Error::other)
     }

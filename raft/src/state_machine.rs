@@ -62,7 +62,7 @@ pub(crate) struct GroupState {
     snapshot_turns: Arc<Semaphore>,
     /// The first segment boundary after the last applied entry. Cached until that index is reached.
     next_segment: Option<RaftIndex>,
-    /// Tells the cluster version to all groups but the metadata group.
+    /// The source of the cluster version. The metadata group does not use it, because its own state has the version.
     metadata: Option<watch::Receiver<MetadataState>>,
 }
 
@@ -110,6 +110,8 @@ impl GroupState {
         state
     }
 
+    /// Applies entries, publishes their results, and only then answers their proposers. So a producer that has its
+    /// acknowledgement can read its records.
     async fn apply_all(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         let mut answers = Vec::with_capacity(entries.len());
         for (entry, responder) in entries {
@@ -125,11 +127,13 @@ impl GroupState {
             } else if self.next_segment.is_none_or(|start| start <= index) {
                 self.note_segment(index).await;
             }
+
             let outcome = self.apply_one(&entry, index).await?;
             self.log.history.note_entry(self.applied, &entry);
             self.applied = Some(log_id);
             answers.extend(responder.map(|responder| (responder, log_id, outcome)));
         }
+
         self.publish().await?;
         for (responder, log_id, outcome) in answers {
             let term = RaftTerm::new(**log_id.committed_leader_id());
@@ -187,6 +191,7 @@ impl GroupState {
         if !self.log.written(RaftIndex::new(applied.index() + 1)).await {
             return Ok(());
         }
+
         self.log.advance_committed(RaftIndex::new(applied.index() + 1)).await?;
         self.machine.publish(RaftIndex::new(applied.index()));
         let written_end = self.log.reader.end_index().get();
@@ -233,12 +238,14 @@ impl GroupState {
         self.start_writing(Arc::clone(&self.snapshot_turns).acquire_owned());
     }
 
-    /// Writes a snapshot of the present state once `turn` has ended, and holds its result meanwhile.
+    /// Starts to write a snapshot of the present state. The write waits for `turn`, and holds its output, such as a
+    /// permit, until the file is written. Does nothing while another snapshot is being written.
     fn start_writing(&mut self, turn: impl Future<Output: Send> + Send + 'static) {
         if self.has_skipped || self.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return;
         }
         let Some(applied) = self.applied else { return };
+
         let state = self.snapshot(applied);
         let files = self.files.clone();
         let write = move || files.write_paced(RaftIndex::new(state.applied.index()), state.encode());
@@ -328,16 +335,19 @@ impl RaftStateMachine<TypeConfig> for GroupState {
         // Reject a snapshot of the wrong kind before it is written to a file, because the next start would load that
         // file.
         self.machine.check_kind(&state.content)?;
+
         let index = RaftIndex::new(state.applied.index());
         let files = self.files.clone();
         blocking(move || files.write(index, &bytes)).await??;
         *self.chosen_snapshot.lock() = Some(index);
+
         self.applied = Some(state.applied);
         self.membership = state.membership;
         self.log.history.note_snapshot(state.applied, &state.terms);
         let next_offset = state.content.next_offset();
         self.log.note_restart(RaftIndex::new(index.get() + 1), next_offset);
         self.machine.install(state.content)?;
+
         match &self.machine {
             // The old entries stay in the log until openraft purges it, right after this.
             Machine::Data(machine) => self.log.publish_when_replaced(machine.published_ends()),

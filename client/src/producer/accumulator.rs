@@ -52,7 +52,7 @@ pub(super) struct GatheredBatch<T> {
 }
 
 impl<T> GatheredBatch<T> {
-    /// Returns the part of `reserved_bytes` that records fill. It counts towards the buffer anyway.
+    /// Returns the part of `reserved_bytes` that records fill. Those records count towards the buffer already.
     fn used_reserved_bytes(&self) -> u32 {
         self.reserved_bytes.min(u32::try_from(self.builder.encoded_bytes()).unwrap_or(u32::MAX))
     }
@@ -102,7 +102,7 @@ pub(super) struct Accumulator<T> {
     slots: BTreeMap<TopicName, Vec<Option<Slot>>>,
     /// The slots of forgotten topics, for reuse.
     free: Vec<Slot>,
-    /// The slots of topics that another has replaced, until their last batch has failed.
+    /// The slots of deleted topics whose name now belongs to a new topic. Each is kept until its last batch has failed.
     replaced: Vec<Slot>,
     /// The partitions that have queued records.
     filled: BTreeSet<Slot>,
@@ -144,6 +144,7 @@ impl<T: Default> Accumulator<T> {
         if let Some(Some(slot)) = self.slots.get(topic).and_then(|of_topic| of_topic.get(number)) {
             return *slot;
         }
+
         let slot = self.free.pop().unwrap_or(Slot(self.queues.len()));
         let queue = PartitionQueue {
             topic: topic.clone(),
@@ -156,6 +157,7 @@ impl<T: Default> Accumulator<T> {
             Some(reused) => *reused = queue,
             None => self.queues.push(queue),
         }
+
         let of_topic = self.slots.entry(topic.clone()).or_default();
         of_topic.resize(of_topic.len().max(number + 1), None);
         of_topic[number] = Some(slot);
@@ -167,7 +169,8 @@ impl<T: Default> Accumulator<T> {
         self.slots.keys()
     }
 
-    /// Frees and returns the slots of a topic; `None` if one has queued records or `is_used`.
+    /// Frees and returns the slots of a topic. Does nothing and returns `None` if any of them has queued records, or
+    /// `is_used` is true for it.
     pub(super) fn forget(&mut self, topic: &TopicName, is_used: impl Fn(&Slot) -> bool) -> Option<Vec<Slot>> {
         if self.slots.get(topic)?.iter().flatten().any(|slot| self.filled.contains(slot) || is_used(slot)) {
             return None;
@@ -236,6 +239,7 @@ impl<T: Default> Accumulator<T> {
         if self.buffered_bytes.saturating_add(bytes) > buffer_bytes {
             return Err(SendError::BufferFull { topic: topic.clone(), buffer_bytes, waited: Duration::ZERO });
         }
+
         let was_empty = batches.is_empty();
         let open = batches.back_mut().filter(|batch| !batch.is_closed);
         // Any error means that the record does not fit into this batch.
@@ -250,6 +254,7 @@ impl<T: Default> Accumulator<T> {
                 full.reserved_bytes -= used_bytes;
                 self.reserved_bytes -= used_bytes as usize;
             }
+
             batches.push_back(GatheredBatch {
                 slot,
                 topic: topic.clone(),
@@ -267,6 +272,7 @@ impl<T: Default> Accumulator<T> {
             self.next_number += 1;
             self.reserved_bytes += reserved_bytes as usize;
         }
+
         let batch = batches.back_mut().expect("an empty queue has just got a batch");
         let joined = join(&mut batch.tokens);
         batch.trace = batch.trace.or(trace.filter(|trace| trace.is_sampled));
@@ -275,6 +281,7 @@ impl<T: Default> Accumulator<T> {
         if was_empty {
             self.filled.insert(slot);
         }
+
         let is_full = batch.builder.encoded_bytes() >= self.settings.batch_bytes as usize;
         batch.is_closed |= is_full;
         Ok((joined, starts_batch || is_full))
@@ -342,7 +349,7 @@ impl<T: Default> Accumulator<T> {
         self.queues[slot.0].batches.front().map(|batch| batch.created_at)
     }
 
-    /// Lets the batches of a partition count as created at `now`.
+    /// Restarts the delivery timeout of a partition's batches at `now`.
     pub(super) fn restart_timeouts(&mut self, slot: Slot, now: Duration) {
         self.queues[slot.0].batches.iter_mut().for_each(|batch| batch.created_at = now);
     }
@@ -374,7 +381,8 @@ impl<T: Default> Accumulator<T> {
         self.filled.iter().filter_map(|slot| self.queues[slot.0].batches.front()).map(|batch| batch.number).min()
     }
 
-    /// If the queued records of a topic take more of the buffer than is free, returns the partitions that cause this.
+    /// Returns the partitions of a topic that fill the buffer: those with more than a quarter of the average backlog.
+    /// Returns none unless the topic's queued records take more of the buffer than is free.
     pub(super) fn congested(&self, topic: &TopicName) -> Vec<PartitionId> {
         let free = self.settings.buffer_bytes - self.buffered_bytes;
         let Some(slots) = self.slots.get(topic).filter(|_| self.buffered_bytes > free) else { return Vec::new() };
@@ -415,6 +423,7 @@ impl BatchSettings {
         let limit = "batch_bytes_max";
         let batch_bytes_max = self.batch_bytes_max;
         let mut bytes = u64::from(batch_bytes_max) + 1;
+        // Try the usual batch size first, and then the maximum, which a single large record may use.
         for limit in [self.batch_bytes, batch_bytes_max] {
             let mut builder = BatchBuilder::new(self.compression).batch_bytes_max(limit).reserve(reserve_bytes);
             match builder.push(record) {

@@ -99,6 +99,7 @@ impl Producer {
             }
             self.gathering.checks_offsets.store(true, Ordering::Relaxed);
         }
+
         let (topic, room) = self.reserve(topic, records.iter().map(RecordRef::buffered_bytes).sum()).await?;
         match self.take_conditional(&topic, PartitionId::new(partition), expected, records, room)?.await {
             Ok(_) => Ok(Offset::new(expected.get().saturating_add(records.len() as u64))),
@@ -121,6 +122,7 @@ impl Producer {
         if partition.get() >= partition_count {
             return Err(SendError::Partition { topic: name.clone(), partition, partition_count });
         }
+
         let settings = self.gathering.state.lock().accumulator.settings;
         let now_ms = wall_clock_ms();
         let mut builder = BatchBuilder::new(settings.compression).batch_bytes_max(settings.batch_bytes_max);
@@ -133,6 +135,7 @@ impl Producer {
                 bytes_max: settings.batch_bytes_max.into(),
             })?;
         }
+
         let mut deliveries = BatchDeliveries::default();
         let mut state = self.gathering.state.lock();
         if state.is_closed {
@@ -142,6 +145,7 @@ impl Producer {
         let slot = state.accumulator.slot(name, partition);
         state.accumulator.append_conditional(slot, (builder, bytes), expected, deliveries, self.gathering.now());
         drop(state);
+
         room.forget();
         self.gathering.wake.notify_one();
         Ok(delivery)
@@ -152,7 +156,8 @@ impl Producer {
         let ProduceError::Refused { error, may_be_stored, .. } = error else { return None };
         let is_mismatch = error.extended_code() == Some(ExtendedErrorCode::OffsetMismatch);
         let end = error.offset_range().filter(|_| is_mismatch)?.high_watermark;
-        // The leader would have recognised a stored try, and a delayed one can no longer get the offset.
+        // An idempotent producer can also be certain after an unanswered try. Had that try been stored, the leader
+        // would have recognised the duplicate. And if it is only delayed, the log has already passed its offset.
         (!may_be_stored || self.is_idempotent && end > expected).then_some(AppendError::Mismatch { expected, end })
     }
 }

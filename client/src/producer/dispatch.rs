@@ -77,7 +77,8 @@ pub(super) struct Dispatcher<T> {
     settings: SendSettings,
     /// The windows that have batches or wait for a backoff. Each round visits all of them.
     pub(super) windows: BTreeMap<Slot, Box<Window<T>>>,
-    /// The other windows, which keep their sequences. They cost nothing until their partition has records again.
+    /// The windows without batches. They keep their sequence numbers, and cost no time until their partition has
+    /// records again.
     idle: BTreeMap<Slot, Box<Window<T>>>,
     /// The partition of each batch in flight, by correlation id.
     by_correlation: HashMap<u64, Slot>,
@@ -119,6 +120,7 @@ impl<T: Default> Dispatcher<T> {
         for slot in accumulator.free_replaced(|slot| self.windows.contains_key(slot)) {
             self.idle.remove(&slot);
         }
+
         for slot in accumulator.filled().collect::<Vec<_>>() {
             let (topic, partition) = accumulator.partition(slot);
             let is_transactional = self.transactional_id.is_some();
@@ -133,6 +135,7 @@ impl<T: Default> Dispatcher<T> {
             };
             let window = self.windows.entry(slot).or_insert_with(|| self.idle.remove(&slot).unwrap_or_else(new));
             window.topic_id = accumulator.topic_id(slot);
+
             let wants_identity = window.wants_identity() && self.identity.is_none();
             round.wants_identity |= wants_identity;
             if round.metadata.route(topic, partition).is_none() {
@@ -142,6 +145,7 @@ impl<T: Default> Dispatcher<T> {
             if window.has_to_send() || wants_identity {
                 continue;
             }
+
             // A partition with no batch in flight sends without lingering. `Acks::None` is excluded: it never has
             // batches in flight, so every record would be sent in a batch of its own.
             let mut is_idle = settings.acks != Acks::None && window.is_idle();
@@ -170,14 +174,17 @@ impl<T: Default> Dispatcher<T> {
                 Err(failed) => round.completions.push(failed),
             }
         }
+
         for slot in self.turns() {
             self.send_partition(slot, round, &mut open);
         }
+
         self.check_silent_leaders(round);
         self.idle.extend(self.windows.extract_if(.., |_, window| window.is_idle() && window.retry_at <= round.now));
     }
 
-    /// Finds the streams to give up, and the topics whose leaders to look up.
+    /// Handles batches that wait long for their ack. Marks a stream as stuck after `ack_timeout`, or sooner if the
+    /// partition has another leader by now. Before that, asks for the topic's leaders to be looked up.
     fn check_silent_leaders(&mut self, round: &mut Round<'_, T>) {
         let unanswered =
             if self.settings.is_idempotent { Unanswered::RepeatableWrites } else { Unanswered::OtherWrites };
@@ -206,6 +213,7 @@ impl<T: Default> Dispatcher<T> {
         after.chain(before).map(|(slot, _)| *slot).collect()
     }
 
+    /// Adds a partition's batches to the request for its leader, as far as the window and the request have room.
     fn send_partition(
         &mut self,
         slot: Slot,
@@ -222,6 +230,7 @@ impl<T: Default> Dispatcher<T> {
                 };
                 window.start_epoch(id, epoch);
             }
+
             let Some(route) = round.metadata.route(&window.topic, window.partition) else {
                 round.unrouted.insert(window.topic.clone());
                 return;
@@ -235,12 +244,14 @@ impl<T: Default> Dispatcher<T> {
                 // to the old one are acknowledged or have failed.
                 return;
             }
+
             let request = round.requests.entry(stream).or_default();
             let request_bytes: usize = request.iter().map(|batch| batch.record_batch.len()).sum();
             let next_bytes = window.next_bytes().unwrap_or_default();
             if !request.is_empty() && request_bytes.saturating_add(next_bytes) > settings.request_bytes {
                 return;
             }
+
             let correlation_id = self.next_correlation;
             let partition = window.partition.get();
             window.broker = Some(route.broker);
@@ -256,6 +267,7 @@ impl<T: Default> Dispatcher<T> {
                 transactional_id: self.transactional_id.clone(),
                 expected_offset: batch.expected_offset.map(Offset::get),
             });
+
             if settings.acks != Acks::None {
                 self.by_correlation.insert(correlation_id, slot);
             } else {
@@ -326,7 +338,8 @@ impl<T: Default> Dispatcher<T> {
             };
             let Some(slots) = accumulator.forget(topic, is_used) else { return false };
             for slot in slots {
-                // The topic may only be hidden. Under the same id, it would take a new sequence 0 for a duplicate.
+                // The topic may still exist, and only be hidden from this client. Its partitions would then mistake a
+                // new sequence 0 under the same producer id for a duplicate, so the producer needs a new id.
                 if self.idle.remove(&slot).is_some() {
                     self.identity = None;
                 }
@@ -371,11 +384,13 @@ impl<T: Default> Dispatcher<T> {
                 }
             }
         }
+
         let after = self.settings.delivery_timeout;
         let Some(deadline) = now.checked_sub(after) else { return Vec::new() };
         let mut done: Vec<Completion<T>> =
             self.windows.values_mut().flat_map(|window| window.expire(deadline, after)).collect();
         self.drop_retired_identity();
+
         let unsent = accumulator.take_created_until(deadline).into_iter();
         let timed_out =
             |topic, partition| ProduceError::TimedOut { topic, partition, after, may_be_stored: false, cause: None };
@@ -409,7 +424,8 @@ impl<T: Default> Dispatcher<T> {
         Some((created_at, self.windows.get(&slot).or_else(|| self.idle.get(&slot))?.obstacle()))
     }
 
-    /// Makes the next batches start with a new producer id. Their sequences are unknown after [`Dispatcher::discard`].
+    /// Makes the next batches start with a new producer id. That is needed after [`Dispatcher::discard`], which forgets
+    /// the sequences of the current one.
     pub(super) const fn forget_identity(&mut self) {
         self.identity = None;
     }

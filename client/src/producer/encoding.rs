@@ -21,6 +21,7 @@ pub(super) async fn encode<T: Send + 'static>(gathered: Vec<GatheredBatch<T>>, a
     if helpers == 0 || bytes < HELPED_BYTES_MIN {
         return gathered.into_iter().map(GatheredBatch::encode).collect();
     }
+
     let waiting = Arc::new(Mutex::new(gathered.into_iter().enumerate()));
     let (sender, mut helped) = mpsc::channel(count);
     for _ in 0..helpers {
@@ -30,6 +31,7 @@ pub(super) async fn encode<T: Send + 'static>(gathered: Vec<GatheredBatch<T>>, a
         spawn_blocking(move || encode_waiting(&waiting, |encoded| drop(sender.try_send(encoded))));
     }
     drop(sender);
+
     let mut encoded: Vec<_> = (0..count).map(|_| None).collect();
     encode_waiting(&waiting, |(place, batch)| encoded[place] = Some(batch));
     // Wait for the batches that helper threads have taken, not for the helper tasks themselves. A helper that has not

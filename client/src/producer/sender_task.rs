@@ -67,7 +67,7 @@ pub(super) struct SenderTask {
     events: mpsc::Receiver<StreamEvent>,
     commands: mpsc::Receiver<Command>,
     changes: watch::Receiver<Arc<Metadata>>,
-    /// The snapshot of the last step.
+    /// The metadata that the last step used. A change shows that topics may have been deleted.
     metadata: Arc<Metadata>,
     /// The pending request for a producer id, if any.
     identity: Option<JoinHandle<Identity>>,
@@ -122,6 +122,7 @@ impl SenderTask {
             if self.is_closing && self.is_done() {
                 return self.finish().await;
             }
+
             let wakes_at = self.gathering.started + due.unwrap_or_else(|| self.gathering.now() + IDLE);
             let identity = async {
                 match &mut self.identity {
@@ -183,17 +184,20 @@ impl SenderTask {
         if self.gathering.transaction_failure.as_ref().is_some_and(|failure| failure.lock().is_some()) {
             self.discard();
         }
+
         // Read the clock once for both `expire` and `wakes_at`. With a later time, `wakes_at` would miss work that
         // became due while batches were being sent.
         let now = self.gathering.now();
         let expired = self.dispatcher.expire(&mut self.gathering.state.lock().accumulator, now);
         self.complete(expired);
+
         let mut may_be_more = self.round(now, &metadata).await;
         // Repeat until nothing more can be sent. `Acks::None` has no in-flight limit, so the loop might never end and
         // would starve other events. That mode therefore runs only one round per step.
         while may_be_more && self.settings.acks != Acks::None {
             may_be_more = self.round(self.gathering.now(), &metadata).await;
         }
+
         let state = self.gathering.state.lock();
         let due = self.dispatcher.wakes_at(&state.accumulator, now);
         let oldest = self.dispatcher.oldest(&state.accumulator);
@@ -211,6 +215,7 @@ impl SenderTask {
             let again = now + UNROUTED_RETRY;
             Some(due.map_or(again, |due| due.min(again)))
         };
+
         while self.flushes.front().is_some_and(|(below, _)| oldest.is_none_or(|oldest| oldest >= *below)) {
             if let Some((_, reply)) = self.flushes.pop_front() {
                 // The caller may have stopped waiting.
@@ -227,10 +232,12 @@ impl SenderTask {
         }
         let is_late = now > self.delay_check_at + DELAY_CHECK_INTERVAL;
         self.delay_check_at = now + DELAY_CHECK_INTERVAL;
-        // If the application has blocked this task, the records have not waited for the cluster.
+        // A late check means that the application has blocked this task. The delay is then not the fault of the
+        // cluster.
         if is_late {
             return;
         }
+
         let longest = self.dispatcher.longest_wait(&self.gathering.state.lock().accumulator);
         let Some((created_at, obstacle)) = longest else { return };
         let waited = now.saturating_sub(created_at);
@@ -239,7 +246,7 @@ impl SenderTask {
         }
     }
 
-    /// Fails the records that were sent to a cluster that is gone.
+    /// Fails the records that were sent, after another cluster has replaced the one that they were sent to.
     fn give_up_sent(&mut self, replaced: &CallError) {
         if self.is_done() {
             return;
@@ -266,6 +273,7 @@ impl SenderTask {
         let encoded = encode(gathered, self.settings.encoded_at_once).await;
         self.dispatcher.send(encoded, &mut round, |route| self.streams.with_room(route));
         self.complete(round.completions);
+
         // Another round is also needed after a stuck stream is dropped, because its batches may have to be resent at
         // once.
         let may_be_more = !round.requests.is_empty() || !round.stuck.is_empty();
@@ -286,6 +294,7 @@ impl SenderTask {
             let error = CallError::TimedOut { address, after: self.cluster.request_timeout };
             self.stream_lost(stream, &error);
         }
+
         self.unrouted.extend(round.unrouted);
         if round.wants_identity {
             self.ask_for_identity();
@@ -309,6 +318,7 @@ impl SenderTask {
         let refusal = result.as_ref().err().cloned();
         let (partition, done) = self.dispatcher.acked(ack.correlation_id, result, self.gathering.moment());
         self.complete(done);
+
         let Some(error) = refusal else { return };
         let Some((topic, partition)) = partition else {
             // With `Acks::None`, batches are not tracked after sending, so the partition of this error is unknown. If
@@ -346,6 +356,7 @@ impl SenderTask {
         state.is_closed |= self.is_closing;
         let below = state.accumulator.close_batches();
         drop(state);
+
         let Some(Command { action, reply }) = command else { return };
         match action {
             Action::Close => return self.closes.push(reply),

@@ -51,7 +51,8 @@ pub(super) struct GatheringState {
     /// `None` if records must name their partition.
     pub(super) partitioner: Option<Box<dyn Partitioner>>,
     pub(super) is_closed: bool,
-    /// Whether a record goes only to the topic that had its name when the record was accepted.
+    /// Whether records are addressed by topic ID. If so, a record never reaches a new topic that has taken the name of
+    /// a deleted one.
     pub(super) sends_by_id: bool,
 }
 
@@ -98,12 +99,14 @@ impl ProducerShared {
         if state.is_closed {
             return Err(SendError::Closed);
         }
+
         let mut last = None;
         let mut accepted_bytes = 0;
         let mut wakes = false;
         let appended = records.iter().try_for_each(|record| {
             let bytes = record.buffered_bytes();
             let partition = state.partition(topic, record, bytes)?;
+            // Consecutive records usually go to the same partition, so reuse the slot of the previous one.
             let known = last.filter(|(other, _)| *other == partition);
             let (_, slot) = *last.insert(known.unwrap_or_else(|| (partition, state.slot(topic, partition))));
             let timestamp = record.timestamp_ms.unwrap_or(now_ms);
@@ -114,6 +117,7 @@ impl ProducerShared {
             Ok(())
         });
         drop(state);
+
         room.split(accepted_bytes).expect("the caller has reserved room for all records").forget();
         if wakes {
             self.wake.notify_one();

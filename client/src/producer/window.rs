@@ -37,8 +37,8 @@ pub(super) struct Window<T> {
     pub(super) topic_id: Option<TopicId>,
     pub(super) partition: PartitionId,
     is_idempotent: bool,
-    /// Whether the batches belong to a transaction. Its epoch names it, so the window never raises the epoch. After a
-    /// failure, the transaction is aborted and the window is discarded.
+    /// Whether the batches belong to a transaction. The producer epoch identifies that transaction, so the window never
+    /// raises the epoch. After a failure, the transaction is aborted and the window is discarded.
     is_transactional: bool,
     waits_for_room: bool,
     /// The producer id, epoch and sequence of the next batch. `None` without idempotence, or before they are assigned.
@@ -170,6 +170,7 @@ impl<T: Default> Window<T> {
             batch.stamp = Some(stamp);
             self.place = Some((id, epoch, sequence.advanced_by(count)));
         }
+
         debug_assert!(self.in_flight.is_empty() || self.stream == Some(stream), "one stream at a time");
         batch.sent_at = now;
         batch.correlation = correlation;
@@ -225,9 +226,11 @@ impl<T: Default> Window<T> {
         let failure = ProduceError::Refused { topic, partition, error: error.clone(), may_be_stored };
         let is_full = matches!(error.code, Some(ErrorCode::QueueStateFull | ErrorCode::DiskFull));
         self.has_met_full_disk |= error.code == Some(ErrorCode::DiskFull);
+
         match error.code {
-            // A broker remembers as many batches as a window has in flight, so a stored one gets its offset. Brokers up
-            // to 0.3.0 answer `DuplicateSequence` for any lower sequence, even if they have never stored it.
+            // Both codes mean that this try has not stored the batch. A true duplicate is acknowledged with its offset,
+            // because a broker remembers as many batches as a window has in flight. Brokers up to 0.3.0 answer
+            // `DuplicateSequence` for any lower sequence, even if they have never stored it.
             Some(ErrorCode::OutOfOrderSequence | ErrorCode::DuplicateSequence) if self.is_idempotent => {
                 // The broker lacks an earlier batch. That is expected if an earlier batch has just failed. But if this
                 // is the oldest unacknowledged batch, the broker has lost acknowledged records, and a new epoch is
@@ -249,6 +252,7 @@ impl<T: Default> Window<T> {
                 return Some(batch.finished(Err(failure)));
             }
         }
+
         // Keep only the first error of a series, because the later batches in flight fail as a consequence of it.
         if !self.is_draining {
             self.last_failure = Some(failure);
@@ -269,6 +273,9 @@ impl<T: Default> Window<T> {
             self.failures = self.failures.saturating_add(1);
             self.retry_at = backoff.next_try(retry_after, self.failures, moment);
         }
+
+        // The deliveries of an abandoned batch have timed out already. It is not retried, and its result reaches no
+        // caller.
         if batch.is_abandoned {
             self.skip_sequence();
             return Some(batch.finished(Ok(Appended::default())));
@@ -300,8 +307,8 @@ impl<T: Default> Window<T> {
         done
     }
 
-    /// Lets all batches count as created at `now`, if a full disk has refused one since the last call. Returns whether
-    /// it has.
+    /// Restarts the delivery timeout of all batches at `now`, if a full disk has refused one since the last call.
+    /// Returns whether it did.
     pub(super) fn restart_timeouts_after_full_disk(&mut self, now: Duration) -> bool {
         if self.has_met_full_disk {
             self.to_send.iter_mut().chain(&mut self.in_flight).for_each(|batch| batch.created_at = now);
@@ -319,6 +326,9 @@ impl<T: Default> Window<T> {
             let error = self.timed_out(after, batch.may_be_stored);
             done.push(batch.finished(Err(error)));
         }
+
+        // A batch in flight stays in the window until it is answered, because later batches depend on its outcome. Only
+        // its deliveries fail now.
         let error = self.timed_out(after, true);
         for batch in &mut self.in_flight {
             if batch.created_at <= deadline && !batch.is_abandoned {
@@ -357,10 +367,12 @@ impl<T: Default> Window<T> {
         }
         self.is_draining = false;
         self.stream = None;
+
         let reset = std::mem::replace(&mut self.reset, Reset::No);
         if reset == Reset::No || self.is_transactional {
             return Vec::new();
         }
+
         self.is_known = false;
         let retiring = self.place.map(|(id, ..)| id);
         self.place = self.place.and_then(|(id, epoch, _)| {
@@ -371,6 +383,7 @@ impl<T: Default> Window<T> {
         if self.place.is_none() {
             self.retired = retiring;
         }
+
         // In the new epoch the broker cannot recognise retries, so batches that may be stored are not sent again.
         let (unknown, known): (Vec<_>, Vec<_>) = self.to_send.drain(..).partition(|batch| batch.may_be_stored);
         self.to_send = known.into();

@@ -84,6 +84,7 @@ impl ReadPlace {
         let Some(mut cursor) = self.cursor(view, stable, number, self.offset) else { return false };
         let (position_bytes, _) = cursor.place();
         let end_bytes = view.segment_bytes(number);
+
         // Only this segment's file is checked, so a read that would continue into the next segment counts as not in
         // memory.
         let is_last = number + 1 == view.segments.len();
@@ -92,6 +93,7 @@ impl ReadPlace {
             (is_last || wanted_end <= end_bytes)
                 && view.segments[number].is_in_memory(position_bytes..wanted_end.min(end_bytes))
         };
+
         // A read returns its first batch whole, even if it exceeds `max_bytes`, so all of that batch must be in memory.
         let is_next_there = |frame: Option<FrameMeta>| {
             frame.is_none_or(|frame| frame.frame_bytes <= max_bytes || is_there(frame.frame_bytes))

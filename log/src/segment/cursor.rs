@@ -92,6 +92,7 @@ impl<'a> FrameCursor<'a> {
             }
             return Ok(None);
         }
+
         let density = if self.is_from_index { Density::Dense } else { self.density };
         loop {
             let rest = self.rest();
@@ -211,9 +212,10 @@ impl<'a> FrameCursor<'a> {
         if is_stable && !self.stable.covers(self.segment, end) {
             end = self.stable.position_bytes;
         }
+
         let chunk = if is_stable { self.segment.slice(start..end) } else { self.segment.copy(start..end) };
         self.chunk = chunk.map_err(|error| match self.segment.summary {
-            // A committed, sealed segment never shrinks by itself.
+            // A committed, sealed segment is never truncated, so a file that ends early is damaged.
             Some(summary) if is_stable && error.kind() == io::ErrorKind::UnexpectedEof => {
                 self.damaged(Fault::EndsEarly { durable: RaftIndex::new(summary.end_index.get().saturating_sub(1)) })
             }

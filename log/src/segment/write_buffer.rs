@@ -57,6 +57,7 @@ impl Staging {
                 start = self.align(position);
                 piece = &piece[head + whole_pages..];
             }
+
             while !piece.is_empty() {
                 let room = WRITE_BYTES_MAX - (self.buffer.len() - start);
                 let (now, rest) = piece.split_at(room.min(piece.len()));

@@ -1,7 +1,10 @@
 //! Group commit: schedules the writes, selects the logs that are synced together, and collects ready completions.
 //!
-//! One storage task holds the `GroupCommit` at a time. That task passes in requests and finished syncs, and
-//! runs the resulting disk jobs and completion callbacks.
+//! One storage task holds the `GroupCommit` at a time. That task passes in requests and finished syncs, and runs the
+//! resulting disk jobs and completion callbacks.
+//!
+//! A *round* is one group commit: the logs that are synced together. A *turn* is one log's share of the queued
+//! requests. A *late sync* syncs a segment whose newest entries are so far durable only in the append journal.
 
 mod away;
 mod generations;
@@ -37,10 +40,12 @@ const CHECKPOINTS_PER_INTERVAL: u32 = 100;
 /// because it would delay the synced appends in that group commit.
 const PIECES_PER_ROUND: u64 = 8;
 
-/// At most this many such logs, or logs with a late sync, join a group commit at once. Each may need a sync of its own.
+/// Limits the logs that join a group commit at once although no append waits for them: those with a due checkpoint or a
+/// late sync. Each may need a sync of its own, which delays the appends that do wait.
 const LOGS_PER_ROUND: usize = 16;
 
-/// A log with more new bytes in a group commit syncs its segment. To write them twice would cost more than that.
+/// If a log has more new bytes than this in a group commit, its segment is synced. Writing those bytes to the journal
+/// as well would cost more than that sync.
 const SMALL_BYTES_MAX: u64 = 32 * 1024;
 
 /// All logs of a storage thread, and the next group commit.
@@ -80,6 +85,7 @@ pub(super) struct GroupCommit {
     write_outs: VecDeque<LogKey>,
     /// Requests that had to wait for their log's I/O and can run now.
     unparked: VecDeque<(LogKey, Work)>,
+    /// The logs that the housekeeper has at the moment. They are not in `logs`.
     away: Away,
     /// A write buffer for each writing thread. All logs share them, so that idle logs need no buffer of their own.
     buffers: Vec<Staging>,
@@ -170,6 +176,7 @@ impl GroupCommit {
         if log.needs_housekeeping(&work) {
             return self.send_away(key, work);
         }
+
         let bytes = work.frame_bytes();
         if let Work::Appends(appends) = work {
             log.append(appends, &mut self.buffers[0], &mut self.due);
@@ -181,7 +188,7 @@ impl GroupCommit {
         }
     }
 
-    /// Schedules the disk jobs of a log whose work has run, and has written `bytes`.
+    /// Schedules the disk jobs that a log needs after its turn, in which it has written `bytes`.
     fn end_turn(&mut self, key: LogKey, bytes: u64, now: Duration) {
         let Some(log) = self.logs.get_mut(&key) else { return };
         self.written_bytes += bytes;
@@ -190,16 +197,19 @@ impl GroupCommit {
             log.round_bytes += bytes;
             self.round_bytes += bytes;
         }
+
         if !log.changed {
             log.changed = true;
             self.changed.push_back((key, now));
         }
+
         if log.wants_sync() && !log.in_round {
             self.join_round(key);
         } else if log.wants_write_out() && !log.in_write_outs {
             log.in_write_outs = true;
             self.write_outs.push_back(key);
         }
+
         self.effects.turns_ended.push(key);
         self.settle(key);
     }
@@ -214,7 +224,7 @@ impl GroupCommit {
         self.round.push(key);
     }
 
-    /// Takes a log out, whose work syncs or abandons what it has written for the next group commit.
+    /// Removes a log for work that syncs or abandons it. Its bytes then no longer count towards the next group commit.
     fn take_log(&mut self, key: LogKey) -> OwnedLog {
         let mut log = self.logs.remove(&key).expect("a log has one piece of work at a time");
         self.round_bytes -= std::mem::take(&mut log.round_bytes);
@@ -240,15 +250,18 @@ impl GroupCommit {
         let may_wait = may_wait && ready.write_out.is_none() && self.write_outs.is_empty();
         self.note_ready(ready);
         self.generations.advance(now);
+
         let is_checkpoint_first = self.round.is_empty() || self.rounds_since_checkpoint >= ROUNDS_PER_CHECKPOINT;
         if ready.sync.is_none() && is_checkpoint_first {
             self.note_due_checkpoints(now);
             ready.sync = self.begin_checkpoint(now);
         }
+
         let has_syncs = !self.round.is_empty() || self.generations.has_late(now);
         if has_syncs && (!may_wait || self.is_round_large()) {
             self.prepare_rounds(ready, now);
         }
+
         self.prepare_write_out(&mut ready.write_out);
     }
 
@@ -282,7 +295,7 @@ impl GroupCommit {
                 self.jobs += 1;
                 *ready = Some(SyncJob::write_out(key, pending, log.is_parked()));
             } else {
-                // The log needs no write-out any more: a sync has covered its data since the log was listed, or does now.
+                // The log needs no write-out any more, because a finished or running sync covers its data.
                 log.in_write_outs = false;
                 self.settle(key);
             }
@@ -308,6 +321,7 @@ impl GroupCommit {
             if !std::mem::replace(&mut log.in_checkpoints, true) {
                 self.checkpoints.push_back(key);
             }
+
             log.changed = log.is_volatile();
             if log.changed {
                 // The log has unsynced appends, but none of them asked for a sync, so add it to a group commit here.
@@ -445,12 +459,14 @@ impl GroupCommit {
         }
     }
 
-    /// Adds a log's sync to the next job of its lane, or defers it. Returns `false` if a checkpoint has taken that place.
+    /// Adds a log's sync to the next job of its lane, or defers it until the log is free. Returns `false` if the log
+    /// must stay listed, because a checkpoint is the next job of that lane.
     fn prepare_sync(&mut self, key: LogKey, ready: &mut ReadyJobs, now: Duration) -> bool {
         let Some(log) = self.logs.get_mut(&key) else {
             self.away.note_missed_round(key);
             return true;
         };
+
         let is_tiny = |bytes| bytes <= self.journal_lane_bytes_max && self.generations.has_room(bytes);
         let lane = if log.journal_bytes().is_some_and(is_tiny) { Lane::Journal } else { Lane::Segments };
         if !log.may_join(lane) {
@@ -461,6 +477,7 @@ impl GroupCommit {
         if matches!(place, Some(SyncJob::Checkpoint { .. })) {
             return false;
         }
+
         let bytes = std::mem::take(&mut log.round_bytes);
         self.round_bytes -= bytes;
         let Some((pending, range)) = log.begin_sync() else { return true };
@@ -470,7 +487,10 @@ impl GroupCommit {
         };
         round.bytes += bytes;
         round.generation = self.generations.current();
+
         let added_bytes = range.as_ref().map_or(0, SegmentRange::record_bytes);
+        // The log may be in this job already. If its segment is to be synced, that stays so. If its frames are to be
+        // journaled, the new frames extend that range.
         let range = if round.waiting.contains_key(&key) {
             None
         } else if let Some(earlier) = round.small.remove(&key) {
@@ -488,6 +508,7 @@ impl GroupCommit {
                 round.waiting.insert(key, pending);
             }
         }
+
         round.unsynced_logs = self.generations.unsynced_logs();
         if is_new {
             self.count_round(now);
@@ -495,6 +516,7 @@ impl GroupCommit {
         true
     }
 
+    /// Counts a new group commit. The first one after a checkpoint starts the pause until the next checkpoint.
     fn count_round(&mut self, now: Duration) {
         self.jobs += 1;
         if self.rounds_since_checkpoint == 0 {
@@ -503,19 +525,23 @@ impl GroupCommit {
         self.rounds_since_checkpoint = self.rounds_since_checkpoint.saturating_add(1);
     }
 
+    /// Applies the outcome of a group commit to each of its logs.
     fn finish_round(&mut self, round: SyncRound, now: Duration) {
         if round.has_journal_failed {
             self.generations.note_failure(round.generation);
         }
+
         for (key, pending) in round.journaled {
             let log = self.logs.get_mut(&key).expect("a log is not closed during its sync");
             log.leave(round.lane);
             log.finish_journaled(&pending, &mut self.due);
             self.settle(key);
         }
+
         for LogSync { key, pending, outcome } in round.done {
             let log = self.logs.get_mut(&key).expect("a log is not closed during its sync");
-            // The checkpoint that followed the appends did not cover what only the journal had.
+            // This sync advances the durable end past entries that only the journal had. No checkpoint covers those
+            // entries yet, so the log needs another one.
             if log.has_journaled_entries() && !std::mem::replace(&mut log.changed, true) {
                 self.changed.push_back((key, now));
             }
@@ -523,6 +549,7 @@ impl GroupCommit {
             log.finish_sync(&pending, outcome, &mut self.due);
             self.settle(key);
         }
+
         if round.has_filesystem_failed {
             self.poison_all();
         }

@@ -30,11 +30,13 @@ pub(super) struct OwnedLog {
     journal_jobs: u32,
     /// Whether the log is in the next group commit.
     pub(super) in_round: bool,
-    /// Whether it has missed that group commit, and joins another once its current job or housekeeping has ended.
+    /// Whether the log could not join its group commit. It joins another once its current job or housekeeping has
+    /// ended.
     pub(super) is_deferred: bool,
-    /// Bytes that were written for that group commit.
+    /// Bytes that were written for the next group commit.
     pub(super) round_bytes: u64,
-    /// Whether its next sync is a late one, for which the append journal is no substitute.
+    /// Whether the next sync is a late sync. It must sync the segment, because its purpose is to free the append
+    /// journal.
     pub(super) is_late: bool,
     /// Whether the log is listed in `GroupCommit::changed`, because it has changed since its last checkpoint started.
     pub(super) changed: bool,
@@ -218,6 +220,7 @@ impl OwnedLog {
         let mut frames = Vec::with_capacity(lens.iter().sum());
         appends.iter_mut().for_each(|append| frames.append(&mut append.frames));
         let outcome = self.writer.append(&frames);
+
         let (written, needed_bytes, shortage) = match &outcome {
             Ok(_) => (frames.len(), 0, None),
             Err(AppendError::DiskFull { appended, needed_bytes }) => (*appended, *needed_bytes, None),
@@ -229,6 +232,10 @@ impl OwnedLog {
                 | AppendError::Write(_),
             ) => (0, 0, None),
         };
+
+        // An append succeeded if all its frames were written. One that was written in part gets the error. The first
+        // unwritten append gets a write error, if there was one. The others are tried again separately, so that one
+        // invalid frame fails only its own append.
         let mut failure = outcome.err().filter(|error| matches!(error, AppendError::Write(_)));
         let mut start = 0;
         for (append, len) in appends.into_iter().zip(lens) {
@@ -274,8 +281,9 @@ impl OwnedLog {
         self.writer.journal_bytes().filter(|_| self.wants_sync() && !self.is_late)
     }
 
-    /// Returns whether the log may get a sync or write-out in `lane`: it must have none in the other. Each relies on
-    /// the outcome of those before it, and the kernel reports a failed write-back to only one of two concurrent syncs.
+    /// Returns whether the log may get a sync or write-out in `lane`, which requires that it has none in the other
+    /// lane. Each sync relies on the outcome of the earlier ones, and the kernel reports a failed write-back to only
+    /// one of two concurrent syncs.
     pub(super) fn may_join(&self, lane: Lane) -> bool {
         match lane {
             Lane::Journal => self.jobs == self.journal_jobs + self.checkpoint_jobs,
@@ -289,7 +297,7 @@ impl OwnedLog {
         self.journal_jobs += u32::from(lane == Lane::Journal);
     }
 
-    /// Notes the end of such a group commit.
+    /// Notes that a group commit of this log has ended.
     pub(super) fn leave(&mut self, lane: Lane) {
         self.jobs -= 1;
         self.journal_jobs -= u32::from(lane == Lane::Journal);
@@ -325,7 +333,8 @@ impl OwnedLog {
 
     /// Starts to write a checkpoint, unless the one on disk is up to date or another one is in flight.
     pub(super) fn begin_checkpoint(&mut self) -> Option<PendingCheckpoint> {
-        // Each of two checkpoints would choose a journal key. The first one lists the log again if it has grown.
+        // Two concurrent checkpoints could choose different journal keys. Skipping this one loses nothing: when the
+        // first one ends, it lists the log again if the log has grown.
         if self.checkpoint_jobs > 0 {
             return None;
         }
@@ -372,6 +381,7 @@ impl OwnedLog {
                 waiter.outcome = Err(self.failure.take().unwrap_or(WriteError::Poisoned).into());
             }
         }
+
         let durable_end = self.writer.safe_end();
         while self.waiters.front().is_some_and(|waiter| waiter.is_settled(durable_end)) {
             due.extend(

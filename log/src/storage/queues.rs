@@ -87,6 +87,7 @@ impl Queues {
             LogQueueState::Poisoned => return Err(SubmitError::Poisoned(request)),
             LogQueueState::Closed => return Err(SubmitError::Closed(request)),
         }
+
         let has_room = self.bytes < self.bytes_max
             && log.bytes < self.bytes_max.div_ceil(LOG_SHARE as u64)
             && self.requests < self.requests_max
@@ -95,6 +96,7 @@ impl Queues {
         if !has_room && !is_close {
             return Err(SubmitError::Full(request));
         }
+
         if is_close {
             log.state = LogQueueState::Closed;
         }

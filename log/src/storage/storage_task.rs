@@ -86,6 +86,7 @@ impl StorageTask {
         let Some(lane) = state.free_lane() else { return Part::Wait };
         let job = state.ready.take(lane).expect("a free lane has a job");
         state.roles[self.id.0] = Role::Syncing(lane);
+
         let has_work = state.free_lane().is_some() || state.has_input() && state.commit.is_some();
         let idle = state.idle_task().filter(|_| has_work);
         drop(state);
@@ -106,15 +107,18 @@ impl StorageTask {
             syncfs_files_min: self.parts.syncfs_files_min,
             last_sync: self.last_sync,
         };
+
         let begun = environment.monotonic();
         let is_last = job.run_next(&disk);
         let took = environment.monotonic() - begun;
+
         // A checkpoint syncs its file, and then the directory.
         let syncs = if matches!(job, SyncJob::Checkpoint { .. }) { 2 } else { 1 };
         (0..syncs).for_each(|_| self.parts.metrics.note_sync(took / syncs));
         if matches!(job, SyncJob::Round(_)) {
             self.last_sync = took;
         }
+
         if !is_last {
             return Part::Sync(job);
         }
@@ -135,6 +139,7 @@ impl StorageTask {
         for finished in input.returning {
             commit.finish_housekeeping(finished, self.parts.environment.monotonic());
         }
+
         // Run the ready completions first, to preserve order: the work below may complete later requests of the same
         // log.
         run_due(&mut commit);
@@ -163,6 +168,7 @@ impl StorageTask {
         if state.has_ended {
             return Part::Done;
         }
+
         // Compute this before `queues.note` requeues the log that was just served. Otherwise a steady stream of appends
         // to that log would always count as more to write, and would delay the log's sync.
         let more_to_write = state.queues.has_ready() || commit.has_unparked();
@@ -170,6 +176,7 @@ impl StorageTask {
         if state.queues.is_stopping() {
             commit.stop_checkpoints();
         }
+
         let may_wait = more_to_write && !state.is_syncing();
         commit.prepare_jobs(&mut state.ready, may_wait, now);
         let input = Input::take(&mut state, &mut commit);
@@ -178,6 +185,7 @@ impl StorageTask {
         for work in housekeeping {
             state.housekeeping.push(work.log.identity().topic_id, work);
         }
+
         if input.is_some() || commit.has_unparked() || commit.has_due() || housekeeper.is_some() {
             let syncer = state.free_lane().and_then(|_| state.idle_task());
             drop(state);
@@ -185,10 +193,12 @@ impl StorageTask {
             run_due(&mut commit);
             return Part::Write(commit, input);
         }
+
         if state.queues.is_stopping() && state.queues.is_empty() && commit.is_idle() {
             drop(state);
             return self.close_next(commit);
         }
+
         state.commit = Some(commit);
         state.roles[self.id.0] = Role::Idle;
         self.begin_sync(state)
@@ -199,7 +209,7 @@ impl StorageTask {
         if commit.close_next(self.parts.environment.as_ref()) {
             return Part::Write(commit, Input::default());
         }
-        // If that fails, the next start replays the journal, as after a crash.
+        // If the journal cannot be removed, the next start replays it, as after a crash.
         drop(self.parts.journal.lock().remove());
         self.parts.shared.lock().closed = Some(commit.take_failures());
         Part::Done
@@ -237,7 +247,7 @@ impl Input {
         let work = match commit.writers_for(state.queues.ready_logs(), state.queues.cost()) {
             _ if !commit.has_room() || commit.has_unparked() => Vec::new(),
             1 => state.queues.begin_turns(0),
-            // With a second share for each, the threads end at about the same time.
+            // Take two shares for each thread, so that the threads finish at about the same time.
             writers => state.queues.begin_turns(2 * writers as u64 * commit.share_cost()),
         };
         let returning = std::mem::take(&mut state.returning);

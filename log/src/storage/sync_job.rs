@@ -16,7 +16,8 @@ use crate::writer::{PendingCheckpoint, PendingSync, PendingWriteOut};
 /// unrelated to the group commit, `syncfs` would take too long and is not used.
 const OTHER_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
-/// With more new bytes in a log, its share of a `syncfs` costs less than to write them twice.
+/// If a log has more new bytes than this, its share of a `syncfs` costs less than writing those bytes to the journal as
+/// well.
 pub(super) const SYNCFS_BYTES_MIN: u64 = 8 * 1024;
 
 /// `syncfs` writes about this many files in the time of one `fdatasync`.
@@ -26,7 +27,8 @@ const FILES_PER_SYNC: usize = 8;
 /// request is waiting for the write-out, only one sync may.
 const SYNCS_PER_WRITE_OUT: u32 = 8;
 
-/// Syncs overlap if they would take this long one after another. Waking threads then costs little beside them.
+/// Syncs run concurrently if they would take this long one after another. Waking threads then costs little in
+/// comparison.
 const OVERLAP_AFTER: Duration = Duration::from_micros(400);
 
 /// At most this many syncs overlap. Each needs a thread.
@@ -132,7 +134,7 @@ pub(super) struct SyncRound {
     pub(super) lane: Lane,
     /// The syncs that have yet to run, one per log. If a log joins again, its newer sync replaces the older one.
     pub(super) waiting: BTreeMap<LogKey, PendingSync>,
-    /// The other logs, whose new frames have yet to be copied to the append journal.
+    /// The logs with small appends, whose new frames have yet to be copied to the append journal.
     pub(super) small: BTreeMap<LogKey, SmallSync>,
     /// The generation of the journal that has room for them.
     pub(super) generation: Generation,
@@ -233,10 +235,11 @@ impl SyncRound {
 
     /// Returns whether one `syncfs` is cheaper than the journal and the syncs of the other segments.
     fn prefers_syncfs(&self, disk: &Disk<'_>) -> bool {
-        // The kernel reports a failure to only one of two concurrent calls.
+        // Only one lane may use `syncfs`, because the kernel reports a failure to only one of two concurrent calls.
         if self.lane == Lane::Journal {
             return false;
         }
+
         let has_enough = disk.syncfs_files_min.is_some_and(|min| self.waiting.len() + self.small.len() >= min);
         let large = self.small.values().filter(|small| small.range.frames_bytes() > SYNCFS_BYTES_MIN);
         let large = self.waiting.len() + large.count();
@@ -268,6 +271,7 @@ impl SyncRound {
         self.skip_journal();
         let outcome = filesystem.sync_all();
         self.has_filesystem_failed = outcome.is_err();
+
         // A log that is linked or mounted from another file system still waits for a sync of its own.
         let device = filesystem.device();
         for (key, pending) in self.waiting.extract_if(.., |_, pending| device.is_some() && pending.device() == device) {

@@ -42,11 +42,13 @@ impl LogWriter {
         self.usable()?;
         let metas = self.check(frames)?;
         self.claim().map_err(|error| AppendError::after(0, error))?;
+
         let mut appended = 0;
         while appended < frames.len() {
             if self.must_roll(&metas[appended]) {
                 self.roll().map_err(|error| AppendError::after(appended, error))?;
             }
+
             let run = self.fitting(&metas[appended..]);
             let frames = &frames[appended..appended + run];
             let metas = &metas[appended..appended + run];
@@ -57,6 +59,7 @@ impl LogWriter {
             self.publish_end();
             appended += run;
         }
+
         Ok(Appended { end_offset: self.end_offset(), end_index: self.end_index() })
     }
 
@@ -66,6 +69,7 @@ impl LogWriter {
         metas.first().is_none_or(|first| !self.must_roll(first) && self.fitting(&metas) == metas.len())
     }
 
+    /// Checks that the frames are intact, belong to this partition, and continue the log. Returns their metadata.
     fn check(&self, frames: &[Frame]) -> Result<Vec<FrameMeta>, AppendError> {
         let mut chain = self.active.tail.chain;
         let mut metas = Vec::with_capacity(frames.len());
@@ -90,6 +94,7 @@ impl LogWriter {
         if tail.is_empty() {
             return false;
         }
+
         let age_ms =
             tail.first_append_time_ms.map_or(0, |first_ms| frame.stamp.append_time_ms.saturating_sub(first_ms));
         frame.begins_segment
@@ -111,6 +116,8 @@ impl LogWriter {
                 && u64::try_from(age_ms).is_ok_and(|age_ms| age_ms < self.roll_limits.ms)
                 && tail.can_hold(meta)
         };
+
+        // A later frame that starts a segment ends the run, even if it would fit.
         let later = metas.iter().skip(1).position(|meta| meta.begins_segment).map_or(metas.len(), |later| later + 1);
         metas[..later].iter().take_while(fits).count().max(1)
     }
@@ -121,8 +128,10 @@ impl LogWriter {
         if end_bytes <= allocated {
             return Ok(());
         }
+
         let step = allocated.clamp(ALLOCATION_BYTES_MIN, self.config.allocation_bytes_max);
         let ahead = (allocated + step).min(self.config.segment_bytes);
+        // If the disk has no room to preallocate, it may still have room for the frames alone.
         for target in [ahead.max(end_bytes), end_bytes] {
             match self.active.file.allocate(allocated..target) {
                 Ok(()) => {
@@ -138,17 +147,20 @@ impl LogWriter {
         Err(AppendError::DiskFull { appended, needed_bytes: end_bytes - allocated })
     }
 
+    /// Writes frames that fit into the active segment and its allocated space, and adds their index entries.
     fn write(&mut self, frames: &[Frame], metas: &[FrameMeta]) -> io::Result<()> {
         let headers: Vec<[u8; FRAME_HEADER_BYTES]> = frames.iter().map(|frame| frame.header().encode()).collect();
         let pieces = headers.iter().zip(frames).flat_map(|(header, frame)| [header.as_slice(), frame.body().as_ref()]);
         let position_bytes = self.active.tail.position_bytes;
         self.staging.write(self.active.file.as_ref(), position_bytes, pieces)?;
+
         for ((header, frame), meta) in headers.iter().zip(frames).zip(metas) {
             if let Some(due) = self.active.tail.due_entries(meta, self.config.index_interval_bytes) {
                 self.active.indexes.push(due)?;
                 self.active.tail.entries_added();
             }
             self.active.tail.advance(meta, &[header, frame.body()]);
+
             let index = self.end_index();
             let position_bytes = self.active.tail.position_bytes;
             let segment_base_index = self.active_name().base_index;
@@ -174,6 +186,7 @@ impl LogWriter {
         if self.active.tail.is_empty() {
             return Ok(());
         }
+
         self.claim()?;
         let outcome = self.start_next();
         self.poison_unless_passing(outcome)?;
@@ -181,10 +194,12 @@ impl LogWriter {
         Ok(())
     }
 
+    /// Seals the active segment, and creates the next one.
     fn start_next(&mut self) -> io::Result<()> {
         let summary = self.active.tail.summary();
         self.finish_active(summary)?;
         self.durable_end = summary.end_index;
+
         let name = SegmentName { base_offset: summary.end_offset, base_index: summary.end_index };
         let next = ActiveSegment::create(&self.context, name, self.active.tail.chain)?;
         if let Some(last) = self.segments.last_mut() {

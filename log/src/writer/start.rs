@@ -37,6 +37,7 @@ impl LogWriter {
                 committed_end,
             });
         }
+
         // Sync first: if a crash lost entries below the new start, the log would end before its recorded start.
         self.sync()?;
         let moved = Checkpoint {
@@ -50,6 +51,7 @@ impl LogWriter {
             self.replace_checkpoint(moved)?;
             self.publish();
         }
+
         self.delete_before_start()
     }
 
@@ -59,10 +61,12 @@ impl LogWriter {
         if kept == 0 {
             return Ok(());
         }
+
         let dir = self.open_dir()?;
         let dropped: Vec<_> = self.segments.drain(..kept).collect();
         self.publish();
         self.shared.note_freed(&dropped, None);
+
         for segment in &dropped {
             segment.retire();
             let outcome = remove_files(self.context.environment.as_ref(), &self.context.dir, segment.name);
@@ -119,6 +123,7 @@ impl LogWriter {
                 committed_end: shared.stable().index,
             });
         }
+
         let empty = Checkpoint::new(self.context.identity, start);
         let takeover = Takeover::read(&self.context);
         // Imported segments are used only if they were prepared for a reset to this offset and index.
@@ -127,11 +132,13 @@ impl LogWriter {
         self.replace_checkpoint_and_key(Checkpoint { starts_anew: true, ..checkpoint }, None)?;
         // Until the imported segments are in place, the in-memory checkpoint must describe an empty log.
         self.checkpoint = empty;
+
         let outcome = self.replace_segments(start).and_then(|()| match &takeover {
             Some(takeover) => self.take_over(takeover),
             None => Ok(()),
         });
         self.poison_on_error(outcome)?;
+
         let outcome = checkpoint.write(self.context.environment.as_ref(), &self.context.dir, None);
         self.poison_on_error(outcome)?;
         self.checkpoint = checkpoint;
@@ -165,6 +172,7 @@ impl LogWriter {
             self.active = ActiveSegment::create(&self.context, start, previous)?;
             self.segments.push(self.active.for_readers(&self.context, start, &self.config));
         }
+
         self.durable_end = start.base_index;
         self.truncations += 1;
         self.publish();
@@ -174,6 +182,7 @@ impl LogWriter {
             segment_base_index: start.base_index,
             position_bytes: SEGMENT_HEADER_BYTES as u64,
         };
+
         for segment in &dropped {
             segment.retire();
             remove_files(self.context.environment.as_ref(), &self.context.dir, segment.name)?;

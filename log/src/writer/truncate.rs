@@ -18,7 +18,7 @@ use crate::segment::tail::SegmentTail;
 use crate::segment::{Segment, SegmentIndexes, remove_files};
 use crate::view::lookup::{index_key, sound_entry};
 
-/// Bytes per read.
+/// The truncated bytes are read in pieces of this size, to compute their checksum.
 const READ_BYTES: u64 = 256 * 1024;
 
 impl LogWriter {
@@ -41,22 +41,27 @@ impl LogWriter {
         if from >= self.end_index() {
             return Ok(());
         }
+
         let number = self.shared.view.load().segment_of_index(from);
         let cut = self.tail_before(number, from)?;
+
         self.claim()?;
         if self.journal_use.key.is_some() {
-            // The journal must not restore the truncated entries. A new key also voids the records of the other ones.
+            // The journal must not restore the truncated entries, so the log gets a new key. That key also invalidates
+            // the journal records of the entries that remain, so those are synced first.
             self.sync()?;
             let checkpoint = Checkpoint { durable_end: from, ..self.checkpoint };
             self.replace_checkpoint_and_key(checkpoint, self.journal_use.new_key())?;
         } else if self.checkpoint.durable_end > from {
             self.replace_checkpoint(Checkpoint { durable_end: from, ..self.checkpoint })?;
         }
+
         let dir = self.open_dir()?;
         let outcome = self.reopen(number, &cut);
         let reopened = self.poison_unless_passing(outcome)?;
         self.durable_end = self.durable_end.min(from);
         let (dropped, old_end_bytes) = self.publish_cut(number, cut, reopened);
+
         // Readers no longer see the truncated entries, so the guard can be released before they are erased.
         drop(moving);
         let outcome = self.erase(&dropped, old_end_bytes, dir.as_ref());
@@ -79,6 +84,7 @@ impl LogWriter {
             self.active.covered = cut.tail.mark();
             self.active.tail = cut.tail;
         }
+
         // Publish the new end before any byte is erased. A read in progress sees that `truncations` has changed, and
         // retries.
         self.truncations += 1;
@@ -109,9 +115,11 @@ impl LogWriter {
         }
         let file = self.context.environment.open_file(&segment.log_path(), OpenMode::ReadWrite)?;
         let allocated_bytes = file.len_bytes()?;
+
         // A reader with an older view must not rebuild the indexes from the truncated file.
         segment.keep_indexes(Arc::clone(&cut.indexes));
         segment.retire();
+
         // Copy the remaining index entries to new files, because readers of the previous view may still be searching
         // the old files.
         let indexes = cut.indexes.copy(&self.context, segment.name, cut.index_entries);
@@ -130,6 +138,7 @@ impl LogWriter {
             Some(summary) => SegmentTail::at_end(header, &summary, None),
             None => self.active.tail.clone(),
         };
+
         // Find an index entry strictly before `from`. The index stores no term or append time, so at least one frame
         // must be read to get them.
         let find = || match indexes.offsets.last_up_to(before_from, |entry| entry.relative_index.into())? {
@@ -146,6 +155,7 @@ impl LogWriter {
             Some(found) => found,
             None => (self.walked_to(from, segment, SegmentTail::new(header, before), &whole)?, 0),
         };
+
         tail.cut_from(&whole, rest_crc(segment, tail.position_bytes..whole.position_bytes).map_err(io_error)?);
         Ok(Cut { tail, indexes, index_entries })
     }

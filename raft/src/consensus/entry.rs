@@ -167,6 +167,7 @@ impl LogEntry {
             .unwrap_or(u32::MAX);
         let append_time_ms = place.now_ms.max(place.last_append_time_ms);
         let stamp = FrameStamp { term: RaftTerm::new(*self.leader_id), index, commit_lag, append_time_ms };
+
         let mut body = self.body;
         let mut watcher = self.watcher;
         if let Body::New(Payload::Proposal(Proposal::Batch(_, _, proposed, _))) = &mut body {
@@ -215,7 +216,8 @@ fn frame_new(
             let mut batch = assigned(batch)?;
             if batch.header().attributes().timestamp_type() == TimestampType::LogAppendTime {
                 // Stamp the records with the entry's append time, which replaces the time set when the batch was
-                // validated. Append times never decrease, so those of a log that a wrong clock has marked are no use.
+                // validated. Append times never decrease, so after a clock was far ahead they stay in the future. The
+                // records then get the present time instead.
                 let is_ahead = stamp.append_time_ms.saturating_sub(now_ms) > APPEND_TIME_AHEAD_MAX_MS;
                 let timed = batch.with_log_append_time(if is_ahead { now_ms } else { stamp.append_time_ms });
                 batch = timed.map_err(|error| PlaceError::Batch(AssignError::Batch(error)))?;

@@ -118,6 +118,7 @@ impl LogStore {
             committed_end: AtomicU64::new(0),
             reapplied_end: AtomicU64::new(0),
         };
+
         let mut end = LogEnd {
             next_index: end_index.get(),
             next_offset: shared.log.reader.log_end_offset(),
@@ -127,11 +128,13 @@ impl LogStore {
         if end_index > shared.first_index() {
             let last = shared.read_at_start(end_index.get() - 1)?;
             end.note(&last);
-            // After a crash, the last frame knows of later commits than the journal. Damage there is repaired later.
+            // After a crash, the last frame may record a later commit than the journal does. If that committed entry is
+            // unreadable, it is ignored here and repaired later.
             let committed = last.frame().and_then(|frame| frame.stamp().committed_index());
             let committed = committed.and_then(|index| shared.read_one(index.get()).ok());
             shared.log.history.note_committed(committed.map(|entry| entry.log_id()));
         }
+
         let committed = match hard_state.committed.filter(|index| *index < end_index && *index >= shared.first_index())
         {
             Some(index) => Some(shared.read_at_start(index.get())?.log_id()),
@@ -140,8 +143,10 @@ impl LogStore {
         shared.log.history.note_vote(*shared.vote.lock());
         shared.log.history.note_committed(committed);
         shared.reapplied_end.store(end_of(committed), Ordering::Relaxed);
+
         let store = Self { shared: Arc::new(shared), end, committed, truncated: None };
-        // Damage is repaired later, and the state machine then notes the terms.
+        // A failure need not stop the start: damage is repaired later, and the state machine then records where terms
+        // start.
         if let Err(error) = store.find_term_starts() {
             tracing::debug!(partition = %store.shared.log.identity, %error, "failed to find the starts of terms");
         }
@@ -168,6 +173,7 @@ impl LogStore {
             now_ms,
             safe_end: RaftIndex::new(safe_end),
         };
+
         let entry = entry.unless_fenced(&self.shared.log.fence, place.next_offset);
         let entry = entry.placed(self.shared.log.identity.seed(), place).map_err(io::Error::other)?;
         self.shared.log.history.note_entry(self.end.last_log_id, &entry);
@@ -175,10 +181,11 @@ impl LogStore {
         Ok(entry)
     }
 
-    /// Saves the records from entry `from` on. A failure is only logged: a full disk needs the truncation to recover.
+    /// Saves a copy of the records from entry `from` on, before they are truncated. A failure is only logged, because a
+    /// full disk needs the truncation to recover.
     async fn save_truncated(&self, from: &LogEntry) -> io::Result<()> {
         let Some((truncated, from)) = self.truncated.clone().zip(from.frame().cloned()) else { return Ok(()) };
-        // The request waits for the appends in flight.
+        // Ask the writer for the reader, because that request waits until the appends in flight are written.
         let reader = ask_writer(&self.shared.log.handle, |writer| writer.reader()).await?;
         if let Err(error) = blocking(move || truncated.save(&reader, &from)).await? {
             tracing::warn!(partition = %self.shared.log.identity, %error, "failed to save a copy of truncated records");
@@ -234,6 +241,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (completion, saved) = completion();
         self.shared.journal.save_vote(self.shared.log.identity, stored, completion).map_err(io::Error::other)?;
         saved_or_failed(saved).await?;
+
         self.shared.hard_states.change(self.shared.log.identity, |state| state.vote = Some(stored));
         *self.shared.vote.lock() = Some(*vote);
         self.shared.log.history.note_vote(Some(*vote));
@@ -266,8 +274,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             self.reset_to(self.end.last_log_id, first).await?;
         }
+
+        // Only a leader appends entries that are not encoded yet. A follower receives frames.
         let is_leader = entries.first().is_some_and(|entry| entry.frame().is_none());
         self.shared.log.reader.expect_reads(is_leader || self.shared.log.is_read());
+
         let mut frames: Vec<Frame> = Vec::with_capacity(entries.len());
         let mut watchers = Vec::new();
         for entry in entries {
@@ -277,13 +288,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             watchers.extend(entry.watcher().cloned());
             self.shared.log.tail.lock().push(entry);
         }
+
         let end_index = self.end.next_index;
         let durability = *self.shared.log.durability.lock();
         self.shared.log.note_append(end_index);
         if is_leader {
             self.shared.log.proposed_end.store(end_index, Ordering::Relaxed);
         }
+
+        // If earlier appends wait for disk space, this one queues behind them, and is written from the cache later.
         let Some(append) = self.shared.log.stalls.join(Stalled { end_index, callback }) else { return Ok(()) };
+
         let shared = Arc::clone(&self.shared);
         let watched = ObservedBatch::begin(watchers).map(Arc::new);
         let written =
@@ -298,6 +313,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             Err(error) => shared.take_failed(append, error),
         });
+
         let append = Append { frames, durability, written, completion };
         submit(&self.shared.log.handle, Request::Append(append)).await
     }
@@ -307,6 +323,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if from >= self.end.next_index {
             return Ok(());
         }
+
         // Appends that wait for space must complete first. Otherwise they would be written after the truncation.
         self.shared.log.stalls.ended().await;
         let first_cut = self.shared.read_at(from).await?;
@@ -316,12 +333,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if from > self.shared.first_index().get() {
             end.note(&self.shared.read_at(from - 1).await?);
         }
+
         self.save_truncated(&first_cut).await?;
         self.shared.log.tail.lock().cut(from);
         self.shared
             .log
             .write_with_retries(Arc::new(move |writer| writer.truncate_suffix(RaftIndex::new(from))))
             .await?;
+
         // Lower `durable_end` only after the truncation: until then, appends above `from` may still complete.
         self.shared.durable_end.fetch_min(from, Ordering::AcqRel);
         self.shared.log.note_end(from);
@@ -337,12 +356,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         saved_or_failed(saved).await?;
         self.shared.hard_states.change(self.shared.log.identity, |state| state.purged = Some(mark));
         *self.shared.purged.lock() = Some(last);
+
         let start = last.index() + 1;
         if start > self.end.next_index {
             self.reset_to(Some(last), start).await?;
             self.shared.log.note_replaced();
             return Ok(());
         }
+
         // Wait for the appends in flight. Then mark the purged entries as committed, because the log deletes only
         // committed entries. That is safe: openraft never purges an uncommitted entry.
         ask_writer(&self.shared.log.handle, |_| ()).await?;
@@ -364,13 +385,16 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
             let shared = Arc::clone(&self.shared);
             return Ok(vec![blocking(move || shared.read_at_start(next)).await??]);
         }
+
         let Some(committed_end) = self.shared.committed_at_opening() else {
             return self.shared.read_all(next..to).await;
         };
         if to <= committed_end {
             return self.shared.read_committed(next..to).await;
         }
-        // A start applies only the committed entries. It searches the others for memberships, 64 at a time.
+
+        // While the group starts, openraft applies only the committed entries. It searches the others for memberships,
+        // 64 at a time, so their batches are dropped to save memory.
         let mut entries = Vec::new();
         while next < to {
             let read = self.shared.read(next, to, READ_BYTES_MAX).await?;
@@ -397,7 +421,9 @@ impl RaftLogReader<TypeConfig> for LogStoreReader {
         tokio::select! {
             biased;
             read = self.shared.read(start, end, READ_BYTES_MAX) => read,
-            // openraft purges no entry while a read may need it, and takes an empty result for a heartbeat.
+            // The read may wait for the repair of an entry whose records have been deleted since. It must end, because
+            // openraft purges no entry while a read may need it. An empty result makes openraft send a heartbeat
+            // instead.
             () = self.shared.log.await_deleted_damage(start) => Ok(Vec::new()),
         }
     }
@@ -419,15 +445,16 @@ impl SharedStore {
         self.log.repair.is_opening().then(|| self.reapplied_end.load(Ordering::Relaxed))
     }
 
-    /// Reads committed entries. openraft holds all of them at once, which after a crash can be hundreds of megabytes for
-    /// each partition. So the log learns of their commit first: it then maps them, instead of copying them.
+    /// Reads committed entries. openraft holds all of them at once, which after a crash can be hundreds of megabytes
+    /// for each partition. So they are first marked as committed in the log, which then maps them instead of copying
+    /// them.
     async fn read_committed(self: &Arc<Self>, indexes: Range<u64>) -> io::Result<Vec<LogEntry>> {
         let cached = self.log.tail.lock().read(indexes.start, indexes.end, u64::MAX);
         if let Some(entries) = cached.filter(|entries| entries.len() as u64 + indexes.start == indexes.end) {
             return Ok(entries);
         }
         let reader = self.log.reader.clone();
-        // If this fails, the read finds the cause too, and deals with it.
+        // Ignore an error: the read below meets the same one, and handles it.
         drop(blocking(move || reader.advance_committed(RaftIndex::new(indexes.end))).await?);
         self.read_all(indexes).await
     }
@@ -524,7 +551,7 @@ fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
     start..end
 }
 
-/// Replaces an entry from `committed_end` on by an empty one with its ID, unless it is a membership.
+/// Replaces an uncommitted entry by an empty one with the same ID, unless it is a membership.
 fn without_batch(entry: LogEntry, committed_end: u64) -> LogEntry {
     let is_needed = entry.index() < committed_end || entry.get_membership().is_some();
     if is_needed { entry } else { LogEntry::new(entry.log_id(), Payload::Blank) }

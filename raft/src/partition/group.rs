@@ -127,10 +127,12 @@ impl Group {
                 }
             })
         };
+
         let replica = Replica::open(parts, machine).await?;
         let partition = partition.ok_or(OpenGroupError::OtherKind)?;
         replica.log.readers.get_or_init(|| Arc::<Partition>::downgrade(&partition));
         let coordinator = groups.map(|groups| Coordinator::new(groups, &replica));
+
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
         replica.peers.supervisor().spawn(propose_in_order(replica.raft.clone(), replica.peers.clone(), queue));
         Ok(Self {
@@ -239,7 +241,7 @@ impl Group {
         self.replica.raft.voter_ids().collect()
     }
 
-    /// Checks whether this replica's own log says that it is a voter, and is about to be none.
+    /// Checks whether this replica's own log shows a membership change in progress that removes it as a voter.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         let metrics = self.replica.raft.metrics();
@@ -342,6 +344,7 @@ impl Group {
             self.check_records()?;
             let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
             self.replica.serving()?;
+
             let (sender, outcome) = oneshot::channel();
             let leadership = self.replica.leadership.clone();
             // The responder ignores a failed send, which only means that the caller has stopped waiting.
@@ -388,7 +391,8 @@ impl Group {
         .boxed()
     }
 
-    /// Only the leader checks this limit, because replicas drop their ranges at different times.
+    /// Refuses a new transaction if the partition tracks too many aborted ones. Only the leader checks this limit,
+    /// because replicas drop their aborted ranges at different times, and would disagree.
     fn check_aborted_count(&self) -> Result<(), ProduceError> {
         if self.partition.ledger().aborted.count() < AbortedRanges::MAX {
             return Ok(());
@@ -410,6 +414,7 @@ impl Group {
         self.check_records()?;
         let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
         self.replica.serving()?;
+
         let (sender, outcome) = oneshot::channel();
         let leadership = self.replica.leadership.clone();
         let answer = WriteResponder::new(move |outcome| drop(sender.send(applied(outcome, &leadership))));
@@ -431,7 +436,8 @@ impl Group {
         self.without_aborted(place, |place| self.replica.log.reader.read_on(place, limit, max_bytes))
     }
 
-    /// Removes the aborted batches from a read. Repeats the read if ranges were dropped meanwhile.
+    /// Reads batches, and removes the aborted ones. Returns whether there were any. Repeats the read if aborted ranges
+    /// were dropped meanwhile, because a batch of a dropped range would pass for committed.
     pub(crate) fn without_aborted(
         &self,
         place: &mut ReadPlace,
@@ -444,6 +450,7 @@ impl Group {
             if !read.batches.iter().any(|batch| batch.header().is_transactional()) {
                 return Ok((read, false));
             }
+
             let ledger = self.partition.ledger();
             if self.partition.range_drops.load(Ordering::Acquire) == drops {
                 let count = read.batches.len();
@@ -519,8 +526,9 @@ impl Group {
         self.release(Release::BelowLogStart, Hold { offset: None, index: Some(RaftIndex::ZERO) }).boxed()
     }
 
-    /// Returns the first entry that the replica must keep. Queues read uploaded entries from the store, so their hold
-    /// on `wanted` yields to the uploaded end. That end keeps segments without records, which no offset protects.
+    /// Returns the first entry that the replica must keep. `wanted` is the first entry that queues need. If older
+    /// records are in the object store, queues read from there, and the replica must keep only what is not uploaded
+    /// yet. That limit is a Raft index, so that it also protects segments without records.
     fn held_index(&self, wanted: Option<RaftIndex>) -> Option<RaftIndex> {
         let local_start = self.replica.log.reader.log_start_offset();
         let Some(tier) = self.partition.tier().filter(|tier| !tier.is_copy && tier.log_start < local_start) else {
@@ -639,6 +647,7 @@ impl ReplicatedLog for Group {
                 let log_start_offset = self.log_start_offset();
                 return Err(ProduceError::OffsetOutOfRange { offset, log_start_offset, high_watermark });
             }
+
             let start = self.move_start(offset, |removed| &mut removed.on_request).await?;
             let reader = &self.replica.log.reader;
             if reader.holds_only_deleted()

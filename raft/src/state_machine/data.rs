@@ -30,8 +30,8 @@ pub(crate) struct DataMachine {
     log_start_offset: Offset,
     /// A copy from the ledger, so that partitions without transactions never take its lock.
     first_unstable_offset: Option<Offset>,
-    /// Tells the cluster version; `None` without a metadata group. Replicas learn of an upgrade at different entries,
-    /// so the version decides only how the state is stored, never the outcome of an entry.
+    /// The source of the cluster version; `None` without a metadata group. Replicas learn of an upgrade at different
+    /// entries, so the version decides only how the state is stored, never the outcome of an entry.
     metadata: Option<watch::Receiver<MetadataState>>,
 }
 
@@ -63,6 +63,7 @@ impl DataMachine {
                 let batch = frame.batch().ok_or_else(|| foreign_entry(frame))?;
                 let header = batch.header();
                 self.next_offset = frame.next_offset();
+
                 if let Some(producer) = header.producer().filter(|_| header.is_transactional()) {
                     let mut ledger = self.partition.ledger();
                     let producer = ProducerIdAndEpoch { id: producer.id, epoch: producer.epoch };
@@ -71,6 +72,7 @@ impl DataMachine {
                     }
                     self.first_unstable_offset = ledger.first_unstable_offset();
                 }
+
                 if let Some(producer) = header.producer()
                     && let Some(base_sequence) = producer.base_sequence
                 {
@@ -133,6 +135,7 @@ impl DataMachine {
                 end.producer_id
             }
         };
+
         self.first_unstable_offset = ledger.first_unstable_offset();
         self.partition.sequencer().set_in_transaction(producer_id, ledger.open(producer_id).is_some());
         Ok(())
@@ -146,6 +149,8 @@ impl DataMachine {
         Outcome::Empty(self.next_offset)
     }
 
+    /// Makes the applied records visible to consumers. The high watermark rises first, so that the last stable offset
+    /// never exceeds it.
     pub(crate) fn publish(&mut self) {
         raise_high_watermark(&self.partition.high_watermark, self.next_offset);
         raise_high_watermark(&self.partition.last_stable_offset, self.last_stable_offset());

@@ -16,6 +16,7 @@ use crate::consensus::replica_log::Readers;
 use crate::snapshot::format::DataContent;
 use crate::state_machine::sequencer::Sequencer;
 
+/// How long a partition counts as being read after a consumer last waited for its records.
 const READER_COUNTS_FOR: Duration = Duration::from_secs(10);
 
 /// The state that the state machine and the handles of a partition share.
@@ -23,9 +24,11 @@ const READER_COUNTS_FOR: Duration = Duration::from_secs(10);
 pub(crate) struct Partition {
     /// The first uncommitted offset. The state machine raises it, and it never decreases.
     pub(crate) high_watermark: watch::Sender<Offset>,
-    /// The first offset of an open transaction, or else the high watermark. It rises after that, and never decreases.
+    /// The first offset of an open transaction, or else the high watermark. It is raised after the high watermark, so
+    /// it never exceeds it. It never decreases.
     pub(crate) last_stable_offset: watch::Sender<Offset>,
-    /// The transactions. They are applied before either end rises. Take this lock before that of the sequencer.
+    /// The open and aborted transactions. They are updated before the high watermark or the last stable offset rises.
+    /// Take this lock before the lock of the sequencer.
     ledger: Mutex<Ledger>,
     /// Counts how often aborted ranges were dropped, under the lock of the ledger. A read that overlaps a drop may hold
     /// batches that no range covers any more.
@@ -34,11 +37,12 @@ pub(crate) struct Partition {
     sequencer: Mutex<Sequencer>,
     /// The delivery state of the partition's queues. The lock is held for one read or one change at a time.
     queues: Mutex<PartitionQueues>,
-    /// The objects, and the log start offset. It changes before the local log does.
+    /// The partition's objects in tiered storage, and the log start offset. This state changes before the local log
+    /// does.
     tier: Mutex<Arc<TierState>>,
-    /// Whether the partition may have objects. Others never take the lock of `tier` for a read.
+    /// Whether the partition may have objects. If it cannot, reads skip the lock of `tier`.
     expects_objects: AtomicBool,
-    /// When an end was last seen to have a subscriber.
+    /// When the high watermark or the last stable offset was last seen to have a subscriber.
     watched_at: Mutex<Option<Instant>>,
 }
 
@@ -101,7 +105,7 @@ impl Partition {
 }
 
 impl Readers for Partition {
-    /// A consumer subscribes to an end only while it waits, so it counts for some time after that.
+    /// A consumer subscribes only while it waits for records, so it counts as a reader for some time afterwards.
     fn exist(&self) -> bool {
         let mut watched_at = self.watched_at.lock();
         if self.high_watermark.receiver_count() + self.last_stable_offset.receiver_count() > 0 {

@@ -96,10 +96,12 @@ impl Sequencer {
         if self.is_draining {
             return Decision::Refuse(ProduceError::Behind);
         }
+
         let Sequenced { stamp, base_sequence, offset_count } = batch;
         if !self.knows(stamp.id) && !self.first_batches.admit(stamp, base_sequence) {
             return Decision::Refuse(ProduceError::Behind);
         }
+
         let verdict = match self.in_flight.get(&stamp.id) {
             Some(in_flight) => in_flight.expected.check(&stamp, offset_count),
             None => self.committed.check(&stamp, offset_count),
@@ -141,7 +143,8 @@ impl Sequencer {
         }
     }
 
-    /// Rejects the first try of an unknown producer to begin above sequence 0.
+    /// Rejects the first attempt of an unknown producer to start above sequence 0, because the batch may have overtaken
+    /// earlier ones. The producer then retries, starting with its oldest batch.
     pub(crate) fn check_oldest(&mut self, batch: Sequenced, leader_epoch: LeaderEpoch) -> Result<(), ProduceError> {
         let Sequenced { stamp, base_sequence, .. } = batch;
         if !self.knows(stamp.id) && self.first_batches.ask_for_retry(stamp, base_sequence, leader_epoch) {
@@ -150,7 +153,8 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Records a committed batch. Must precede the answer to its proposer.
+    /// Records a committed batch. Call it before [`Sequencer::answered`], so that a retry always finds the batch either
+    /// in flight or committed.
     pub(crate) fn apply(&mut self, stamp: &ProducerStamp, batch: ProducedBatch, index: RaftIndex, append_time_ms: i64) {
         self.committed.apply(stamp, batch, index, append_time_ms);
         self.first_batches.forget(stamp.id);
@@ -171,7 +175,8 @@ impl Sequencer {
         self.committed.trim(trim, append_time_ms);
     }
 
-    /// Notes that the fence has invalidated the batches in flight. A later batch must not be judged as their successor.
+    /// Refuses new idempotent batches until those in flight are answered. Call it when the fence has invalidated the
+    /// batches in flight, because a new batch would be checked as if they were going to be stored.
     pub(crate) fn drain(&mut self) {
         self.is_draining = !self.in_flight.is_empty();
     }
@@ -182,12 +187,14 @@ impl Sequencer {
         if !is_committed && self.committed.get(id).is_none() {
             self.first_batches.note_rejected(batch.stamp, batch.base_sequence);
         }
+
         let Some(in_flight) = self.in_flight.get_mut(&id) else { return Vec::new() };
         let place = in_flight.batches.iter().position(|waited_for| waited_for.is(batch));
         let repeats = place.and_then(|place| in_flight.batches.remove(place)).map(|waited_for| waited_for.repeats);
         if in_flight.batches.is_empty() {
             self.in_flight.remove(&id);
         }
+
         self.is_draining = (self.is_draining || !is_committed) && !self.in_flight.is_empty();
         repeats.unwrap_or_default()
     }

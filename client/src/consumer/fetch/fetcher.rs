@@ -54,7 +54,7 @@ pub(crate) struct Fetcher {
     filled: BTreeSet<Slot>,
     /// Whether the application says where each assigned partition starts.
     asks_for_starts: bool,
-    /// The partitions about whose start the application may still have to be asked.
+    /// The partitions for which the start hook may still have to be called.
     to_ask: BTreeSet<Slot>,
     /// The paused partitions that were lost with a session, and are paused again when they come back.
     lost_pauses: BTreeSet<Slot>,
@@ -93,6 +93,7 @@ impl Fetcher {
         if new.awaits_start {
             self.to_ask.insert(slot);
         }
+
         match self.assignments.get_mut(slot.0) {
             None => self.assignments.push(new),
             Some(old) => {
@@ -116,8 +117,8 @@ impl Fetcher {
         }
     }
 
-    /// Returns a partition about whose start the application can be asked now. That excludes one whose earlier records
-    /// are still being processed, because their results would change the answer.
+    /// Returns a partition for which the start hook can be called now. A partition must wait while records of its
+    /// earlier assignment are still being processed, because their results would change the answer.
     pub(crate) fn next_to_ask(&mut self) -> Option<Slot> {
         let is_busy = |it: &Assignment| it.former_progress.as_ref().is_some_and(|former| former.is_held());
         loop {
@@ -213,12 +214,14 @@ impl Fetcher {
             }
             is_open && !closes
         });
+
         for place in 0..self.assignments.len() {
             self.step_partition(Slot(place), moment, streams, &mut step);
         }
         if !self.keeps_idle_streams {
             self.end_idle_streams(&mut step);
         }
+
         self.credit.set_shares(streams.broker_count().min(self.assignments.len()));
         for stream in self.credit.streams().collect::<Vec<_>>() {
             let is_sending = step.requests.contains_key(&stream);
@@ -297,6 +300,7 @@ impl Fetcher {
             self.filled.insert(slot);
             return assignment.fail(|topic, partition| ConsumeError::TopicRecreated { topic, partition });
         }
+
         let Some(stream) = streams.stream(&route) else { return };
         self.credit.open(stream);
         let fetch_id = self.next_fetch_id;
@@ -322,6 +326,7 @@ impl Fetcher {
         if let FetchEvent::Batches { bytes, .. } = &event {
             self.credit.pushed(stream, *bytes);
         }
+
         let slot = self.by_fetch_id.get(&fetch_id).copied().filter(|slot| self.is_open_at(*slot, stream, fetch_id))?;
         let is_current = self.assignments[slot.0].generation == generation;
         self.filled.insert(slot);
@@ -364,6 +369,7 @@ impl Fetcher {
                 assignment.progress.iter().for_each(|progress| progress.reset(Some(position)));
             }
         }
+
         assignment.is_yielding = false;
         assignment.note_opened(high_watermark);
         if assignment.is_paused {
@@ -440,13 +446,15 @@ impl Fetcher {
             CloseReason::Requested => return None,
             CloseReason::Failed(error) => error,
         };
+
         if error.is_retriable() {
             crate::events::partition_retried(&assignment.topic, assignment.partition.get(), &error);
         }
         assignment.retry_later(Some(&error), settings.backoff, moment);
         if error.code == Some(ErrorCode::OffsetOutOfRange) {
             match settings.out_of_range {
-                // The application has not chosen this offset, and all remaining records are newer.
+                // The consumer itself looked up this offset as the end of the log, and retention has passed it since.
+                // All remaining records are newer, so reading continues with the earliest.
                 _ if assignment.is_at_fixed_start => assignment.next = Position::Earliest,
                 OutOfRange::Earliest => assignment.next = Position::Earliest,
                 OutOfRange::Latest => assignment.next = Position::Latest,
@@ -509,6 +517,7 @@ impl Fetcher {
             }
             self.filled.remove(&slot);
         };
+
         self.turn = place + 1;
         let assignment = &mut self.assignments[place];
         match assignment.ready.pop_front()? {
@@ -528,9 +537,10 @@ impl Fetcher {
         }
     }
 
-    /// Frees buffer space where blocked partitions have used up the credit of a stream that others need too. The one
-    /// with the most bytes drops its newer half, and is closed until the rest is returned. So it fetches at most twice
-    /// what it returns. Returns whether space was freed.
+    /// Frees buffer space if blocked partitions have used up the credit of a stream that other partitions need too. The
+    /// blocked partition with the most bytes drops the newer half of its batches, and stays closed until the
+    /// application has taken the rest. Dropping only half ensures that the partition fetches at most twice what it
+    /// returns. Returns whether space was freed.
     pub(crate) fn make_room(&mut self, is_blocked: impl Fn(Slot) -> bool) -> bool {
         let mut has_freed = false;
         for stream in self.credit.exhausted().collect::<Vec<_>>() {
@@ -590,6 +600,7 @@ impl Fetcher {
         if is_failed && at.is_none() && !has_batches {
             return;
         }
+
         // Drop the partition's buffered batches. Otherwise they would occupy buffer space that the other partitions
         // need during the pause.
         self.drop_ready(slot);

@@ -73,7 +73,8 @@ pub(crate) struct Assignment {
     pub(crate) next: Position,
     /// The offset of the next record to return; `None` until a broker has resolved the start position.
     pub(crate) position: Option<Offset>,
-    /// Whether `next` is an end that was looked up for a start at the end, and no broker has opened it yet.
+    /// Whether the application asked to start at the end, and `next` is the offset that was looked up for that. Cleared
+    /// once a broker has opened the partition.
     pub(crate) is_at_fixed_start: bool,
     pub(crate) phase: Phase,
     /// Incremented by every `seek`, so that batches pushed before the seek can be recognised as stale.
@@ -83,8 +84,8 @@ pub(crate) struct Assignment {
     pub(crate) is_yielding: bool,
     /// Whether the partition stays closed until the application has said where it starts.
     pub(crate) awaits_start: bool,
-    /// Whether `next` is an offset that a member has sought, and that may be beyond the log end. It is committed only
-    /// once a broker has opened it, because the group would otherwise skip the records up to it.
+    /// Whether a group member has moved `next` by a seek to an offset that may be beyond the log end. That offset is
+    /// committed only once a broker has accepted it, because the group would otherwise skip the records up to it.
     pub(crate) is_unconfirmed: bool,
     /// The error that has stopped the partition; `None` after a seek.
     pub(crate) stop_cause: Option<ConsumeError>,
@@ -199,12 +200,13 @@ impl Assignment {
         self.is_stopped() && self.ready.is_empty()
     }
 
-    /// Checks whether the fetcher opens the partition no more.
+    /// Checks whether the partition is finished, failed or revoked, so that the fetcher does not open it again.
     pub(crate) const fn is_stopped(&self) -> bool {
         matches!(self.phase, Phase::Finished | Phase::Failed | Phase::Revoked)
     }
 
-    /// Notes that a broker has opened the partition. That ends no failure to read its records, so the backoff grows.
+    /// Notes that a broker has opened the partition. If its records could not be read, the backoff keeps growing,
+    /// because opening does not show that they can be read now.
     pub(crate) fn note_opened(&mut self, high_watermark: Offset) {
         if self.read_fault.is_none() || offset_of(self.next) >= Some(high_watermark) {
             self.clear_failures();
@@ -246,6 +248,7 @@ impl Assignment {
         if next <= from {
             return false;
         }
+
         self.clear_failures();
         let is_after_end = self.end.is_some_and(|end| header.base_offset() >= end);
         let has_records = header.record_count() > 0 && !header.is_control();
@@ -257,6 +260,7 @@ impl Assignment {
             self.pass_gap();
             return false;
         }
+
         self.progress.iter().for_each(|progress| progress.found(next));
         self.ready.push_back(Ready::Batch { batch, from, stream });
         true
@@ -296,6 +300,7 @@ impl Assignment {
         self.clear_failures();
         self.retry_at = Duration::ZERO;
         self.generation = self.generation.wrapping_add(1);
+
         match &mut self.phase {
             Phase::Open { must_seek, .. } => *must_seek = true,
             Phase::Revoked => {}

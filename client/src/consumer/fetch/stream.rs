@@ -21,7 +21,8 @@ use crate::{CallError, ConsumeError};
 /// How many requests a stream can queue. While the queue is full, the fetcher holds back further requests.
 const REQUESTS_MAX: usize = 16;
 
-/// How long brokers may refuse the credentials before the consumer fails. A renewed file is read within this time.
+/// How long brokers may refuse the credentials before the consumer fails. That leaves time to read a renewed file of
+/// credentials.
 const REFUSED_MAX: Duration = Duration::from_secs(3);
 
 /// When a broker first refused the credentials; `None` if one has accepted a stream since. Shared by the streams.
@@ -70,6 +71,7 @@ impl OpenFetchStreams {
             // Report the end of the stream to the fetch task. Sending fails only if that task has ended.
             let _ = lost.send((id, ended.err().unwrap_or_else(|| ended_by_broker(&address)))).await;
         });
+
         if let Some(old) = old {
             old.task.abort();
             let reason = "the broker has another address now".to_owned();
@@ -123,6 +125,7 @@ async fn run(
     let outgoing = requests(queue, move |_| taken.wake.notify_one());
     let (place, mut responses) = cluster.connections.fetch(address, outgoing).await?;
     *refused_since.lock() = None;
+
     let failed = |status| cluster.connections.error(address, &status);
     while let Some(response) = cluster.connections.awaited(&place, responses.message()).await.map_err(failed)? {
         for item in response.items {

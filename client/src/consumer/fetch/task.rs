@@ -60,10 +60,12 @@ impl FetchTask {
             self.fetching.fail(ConsumeError::Cluster(error.clone()));
             return None;
         }
+
         self.streams.metadata = metadata;
         let step = state.fetcher.step(self.fetching.moment(), &mut self.streams);
         // Wake the consumer: the application must learn if a partition has finished or failed in this step.
         wake_reader(state);
+
         for (stream, request) in step.requests {
             if !self.streams.open.send(stream, request) {
                 self.stream_lost(stream);

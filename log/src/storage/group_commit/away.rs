@@ -1,7 +1,7 @@
 //! Lends logs to the [housekeeper](crate::storage::housekeeper) for work that syncs, so that no other log waits for it.
 //!
-//! A log that is away gets no other work, because its turn has not ended. It keeps its place in the lists of pending
-//! checkpoints, late syncs and write-outs, which wait for its return when they reach it.
+//! A lent log gets no other work, because its turn has not ended. It keeps its place in the lists of pending
+//! checkpoints, late syncs and write-outs. When it reaches the front of a list, that list waits for its return.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,17 +11,17 @@ use crate::storage::housekeeper::{FinishedHousekeeping, Housekeeping};
 use crate::storage::sync_job::OVERLAPPING_MAX;
 use crate::storage::work::{LogKey, Work};
 
-/// The logs that have left the group commit.
+/// The logs that are lent to the housekeeper.
 #[derive(Default)]
 pub(super) struct Away {
     logs: BTreeMap<LogKey, Missed>,
-    /// Work that waits for more of its kind, so that their syncs overlap.
+    /// Work that is not handed over yet. It is collected first, so that the housekeeper can overlap its syncs.
     leaving: Vec<Housekeeping>,
-    /// The turns of any logs since the first of that work.
+    /// How many turns all logs have had since `leaving` got its first entry. It limits how long that entry waits.
     turns: usize,
 }
 
-/// What has happened to a log while it was away.
+/// What a log has missed while it was lent, and must catch up on when it returns.
 #[derive(Clone, Copy, Default)]
 struct Missed {
     /// Its group commit has started.
@@ -62,7 +62,8 @@ impl GroupCommit {
         self.away.count_turn();
     }
 
-    /// Returns the work for the housekeeper, unless more may follow at once (`may_wait`) and there is room for it.
+    /// Returns the work for the housekeeper. If more may follow at once (`may_wait`), holds the work back for a limited
+    /// number of turns, so that more syncs overlap.
     pub(in crate::storage) fn take_housekeeping(&mut self, may_wait: bool) -> Vec<Housekeeping> {
         if may_wait && self.away.turns < OVERLAPPING_MAX {
             return Vec::new();

@@ -1,10 +1,12 @@
-//! Decides when the files of the append journal take turns, and which segments must be synced before that.
+//! Decides when the append journal switches to its other file, and which segments must be synced before that.
 //!
-//! A generation ends when it is large or old. The segments that have records in it are then synced. Only after those
-//! *late syncs* can the next generation end, because the one after it overwrites the records. If the journal fills up
-//! meanwhile, group commits sync the segments instead.
+//! A *generation* is one use of one of the two files. It ends when it is large or old. The segments that have records
+//! in it are then synced, which is called a *late sync*. The next generation cannot end before these syncs have,
+//! because its successor overwrites those records. If the journal fills up meanwhile, group commits sync the segments
+//! instead.
 //!
-//! A log's appends wait for its late sync, and large ones for those of their group commit. So these are spread over the first half of the next generation.
+//! A late sync delays the appends of its own log, and the large appends in the same group commit. The late syncs are
+//! therefore spread over the first half of the next generation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -44,7 +46,7 @@ pub(super) struct Generations {
     has_failed: bool,
     /// The logs whose segments may lack records of the current generation.
     live: BTreeMap<LogKey, LastRecord>,
-    /// The same for the previous generation.
+    /// The logs whose segments may lack records of the previous generation.
     draining: BTreeMap<LogKey, LastRecord>,
     /// The logs of `draining` whose late sync has not been prepared.
     late: VecDeque<LogKey>,
@@ -100,7 +102,7 @@ impl Generations {
         self.has_failed |= generation == self.current;
     }
 
-    /// Forgets the records of a log that it no longer needs.
+    /// Stops tracking the journal records that a log no longer needs.
     pub(super) fn release(&mut self, log: LogKey, is_needless: impl Fn(LastRecord) -> bool) {
         for logs in [&mut self.live, &mut self.draining] {
             if logs.get(&log).is_some_and(|last| is_needless(*last)) {
@@ -117,6 +119,7 @@ impl Generations {
         if !self.draining.is_empty() || !is_large && now < begun_at + self.age_max {
             return;
         }
+
         self.current = self.current.next();
         self.used_bytes = 0;
         self.begun_at = None;
@@ -131,9 +134,11 @@ impl Generations {
         if self.late.is_empty() {
             return false;
         }
+
         let done = (self.late_total - self.late.len()) as f64 / self.late_total as f64;
         let age = self.begun_at.map_or(Duration::ZERO, |begun_at| now.saturating_sub(begun_at));
         let used = age.div_duration_f64(self.age_max).max(self.used_bytes as f64 / self.file_bytes_max as f64);
+        // The late syncs keep pace with the generation, and are all due when half of it is used.
         done <= 2.0 * used || now >= self.last_record_at + IDLE_AFTER
     }
 

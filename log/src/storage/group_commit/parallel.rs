@@ -1,7 +1,7 @@
 //! Writes the appends of several logs at the same time, when one thread does not keep up with them.
 //!
-//! The further threads last for one set of turns, and touch only the logs of those. So the order of each log's requests,
-//! syncs and completions is the same as with one thread.
+//! The additional threads run for one set of turns, and each log is written by only one of them. So the order of a
+//! log's requests, syncs and completions is the same as with one thread.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use crate::storage::work::{LogKey, ReadyCompletion, Work};
 /// More threads than this would write faster than a disk.
 const WRITERS_MAX: usize = 8;
 
-/// A thread is worth its start for this fraction of the largest group commit, by default for 1 MiB.
+/// An additional thread pays off if it gets at least `1 / SHARES_PER_ROUND` of the largest group commit to write, which
+/// is 1 MiB by default.
 const SHARES_PER_ROUND: u64 = 64;
 
 /// Returns a write buffer for each thread that may write.
@@ -41,7 +42,8 @@ impl GroupCommit {
         self.config.round_bytes_max.div_ceil(SHARES_PER_ROUND)
     }
 
-    /// Returns how many threads should write appends of this [cost](Work::cost) to so many logs. Returns at least 1.
+    /// Returns how many threads should write appends of this total [cost](Work::cost) to `logs` logs. Returns at least
+    /// 1.
     pub(in crate::storage) fn writers_for(&self, logs: usize, cost: u64) -> usize {
         let shares = usize::try_from(cost / self.share_cost()).unwrap_or(usize::MAX);
         shares.min(logs).clamp(1, self.buffers.len())
@@ -58,6 +60,7 @@ impl GroupCommit {
         if writers == 1 {
             return;
         }
+
         let now = environment.monotonic();
         let mut turns = self.take_turns(work);
         let writers = writers.min(turns.len());
@@ -72,6 +75,7 @@ impl GroupCommit {
                 metrics.note_write(turn.bytes, environment.monotonic() - begun);
             }
         });
+
         self.end_turns(turns, now);
     }
 

@@ -15,8 +15,8 @@ use crate::consensus::disk_full::{RETRY, Stalled};
 use crate::consensus::storage_requests::ask_writer;
 
 impl SharedStore {
-    /// Handles a failed append. If its cause passes, or an earlier append is waiting, the append waits. Any other
-    /// failure is reported to openraft.
+    /// Handles a failed append. The append waits for a retry if the cause is transient, or if it failed only because an
+    /// earlier append is waiting. Any other failure is reported to openraft.
     pub(super) fn take_failed(self: &Arc<Self>, append: Stalled, error: AppendError) {
         let stalls = &self.log.stalls;
         let mut waiting = stalls.waiting.lock();
@@ -68,6 +68,7 @@ impl SharedStore {
         if !is_passing(&outcome) {
             return outcome.map_err(io::Error::other);
         }
+
         let store = Arc::downgrade(self);
         let retries = async move {
             loop {

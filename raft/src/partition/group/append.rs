@@ -20,6 +20,7 @@ use crate::replicated_log::{AppendCondition, AppendedBatch, Pending, ProduceErro
 use crate::state_machine::sequencer::{Decision, Sequenced, Sequencer};
 
 impl Group {
+    /// Queues a batch for Raft. The batch of an idempotent producer must first pass the sequence check.
     pub(super) async fn propose_batch(
         &self,
         batch: RecordBatch,
@@ -29,6 +30,7 @@ impl Group {
         self.check_records()?;
         let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
         let leadership = self.replica.accepting()?;
+
         let (waiter, pending) = oneshot::channel();
         let expected = if let Some(AppendCondition::AtOffset(offset)) = condition { Some(offset) } else { None };
         let Some(sequenced) = Sequenced::of(&batch) else {
@@ -39,6 +41,7 @@ impl Group {
         if !batch.header().is_transactional() {
             self.check_outside_transaction(sequenced.stamp)?;
         }
+
         // Hold the lock until the batch is queued, so that batches are queued in the order of their checks.
         let mut sequencer = self.partition.sequencer();
         if let Some(condition) = condition {
@@ -72,10 +75,12 @@ impl Group {
         let leadership = self.replica.accepting()?;
         self.check_aborted_count()?;
         self.partition.ledger().check_begin(&begin).map_err(ProduceError::Transaction)?;
+
         let (waiter, pending) = oneshot::channel();
         let (begin_waiter, begun) = oneshot::channel();
         {
-            // Both are queued under one lock, so that a rejection of the first invalidates the ticket of the second.
+            // The `Begin` and the batch are queued under one lock, so that a rejection of the `Begin` invalidates the
+            // ticket of the batch.
             let mut sequencer = self.partition.sequencer();
             self.check_condition(&mut sequencer, sequenced, AppendCondition::StartsAtZero, leadership.epoch)?;
             let waiter = match sequencer.judge(sequenced, waiter) {
@@ -86,6 +91,7 @@ impl Group {
                 }
                 Decision::Refuse(error) => return Err(error),
             };
+
             let ticket = self.replica.log.fence.ticket(RaftTerm::new(leadership.epoch.get().into()));
             let proposals = [
                 Proposed {
@@ -99,15 +105,17 @@ impl Group {
             ];
             permits.zip(proposals).for_each(|(permit, proposed)| permit.send(proposed));
         }
-        // The next batch must find the transaction open. Otherwise it would ask the coordinator again.
+
+        // Wait for the `Begin`, so that the producer's next batch finds the transaction open. Otherwise that batch
+        // would ask the coordinator again.
         match begun.await {
             Ok(Some(error)) => Err(ProduceError::Transaction(error)),
             Ok(None) | Err(_) => Ok(Pending(pending)),
         }
     }
 
-    /// Creates the responder of a `Begin` that a batch follows. It reports why the ledger has rejected the entry, if it
-    /// has. The batch reports all other failures.
+    /// Creates the responder of a `Begin` that is proposed together with a batch. It reports only a rejection by the
+    /// ledger, because the responder of the batch reports all other failures.
     fn answer_begin(
         &self,
         waiter: oneshot::Sender<Option<TransactionError>>,
@@ -129,14 +137,16 @@ impl Group {
         })
     }
 
-    /// Rejects a batch that would escape the open or aborted transaction of its producer.
+    /// Rejects a batch without the transactional flag if its producer has an open transaction, or its last one was
+    /// aborted in the same epoch. The batch would be visible regardless of that transaction.
     fn check_outside_transaction(&self, stamp: ProducerStamp) -> Result<(), ProduceError> {
         let ledger = self.partition.ledger();
         let fenced = |current| Err(ProduceError::Sequence(SequenceError::Fenced { found: stamp.epoch, current }));
         match ledger.open(stamp.id) {
             Some(open) if stamp.epoch < open.epoch => fenced(open.epoch),
             Some(_) => Err(ProduceError::Transaction(TransactionError::NotTransactional)),
-            // An abort is all that a partition learns when a new producer takes the transactional id.
+            // When a new producer takes over a transactional id, the partition sees only the abort, and not the new
+            // epoch. So the abort fences the old epoch.
             None if ledger.latest_outcome(stamp.id) == Some(transactions::Outcome::Abort)
                 && self.partition.sequencer().committed().get(stamp.id).is_some_and(|it| it.epoch == stamp.epoch) =>
             {
@@ -146,8 +156,8 @@ impl Group {
         }
     }
 
-    /// Rejects an idempotent batch that is known to miss its condition. A rejection after the proposal would also fail
-    /// the batches that other producers have in flight.
+    /// Rejects an idempotent batch before it is proposed, if it is already clear that its condition fails. A rejection
+    /// after the proposal would also fail the batches that other producers have in flight.
     fn check_condition(
         &self,
         sequencer: &mut Sequencer,
@@ -193,6 +203,7 @@ impl Group {
                 Outcome::Transaction(Err(error)) => Err(ProduceError::Transaction(error)),
                 _ => Err(ProduceError::Stopped),
             });
+
             if let Some(batch) = batch {
                 let mut sequencer = partition.sequencer();
                 if outcome.is_err() {
@@ -204,6 +215,7 @@ impl Group {
                 // A send fails only if the caller has stopped waiting, so the results are ignored.
                 repeats.into_iter().for_each(|repeat| drop(repeat.send(repeated.clone())));
             }
+
             drop(waiter.send(outcome));
         })
     }
@@ -220,6 +232,7 @@ impl Group {
         self.check_records()?;
         let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
         self.replica.accepting()?;
+
         let (waiter, pending) = oneshot::channel();
         let answer = self.answer(None, Some(batch.header().base_offset()), waiter);
         permit.send(Proposed { proposal: Proposal::Copy(batch, RaftTerm::new(epoch.get().into())), answer });

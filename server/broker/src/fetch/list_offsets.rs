@@ -34,10 +34,12 @@ pub async fn list_offsets(
         IsolationLevel::from_field(request.isolation_level).map_err(|error| reply_error::refused_field(error, ""))?;
     let count = request.queries.len();
     reply_error::check_limit("queries_max", QUERIES_MAX, count, || format!("request has {count} queries"))?;
+
     let asked: Vec<_> =
         request.queries.into_iter().enumerate().map(|(place, query)| read(plane, access, place, query)).collect();
     let confirmed: Confirmed =
         asked.iter().flatten().map(|asked| (asked.partition.log().identity(), OnceCell::new())).collect();
+
     let lookups = asked.into_iter().map(|asked| async {
         let listed = async { list(plane, &asked?, isolation, &confirmed).await };
         let result = match listed.await {
@@ -97,6 +99,7 @@ async fn list(
             Some(reader) => find_append_time(plane, partition, reader, latest).await?,
             None => None,
         };
+
         let found = match asked.position {
             Position::Latest => v1::ListedOffset { offset: Some(latest.get()), ..Default::default() },
             Position::Earliest | Position::Offset(_) => {

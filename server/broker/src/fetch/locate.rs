@@ -49,7 +49,8 @@ pub async fn locate(
             Position::Timestamp(timestamp_ms) => match find_timestamp(plane, partition, timestamp_ms).await? {
                 Some(found) => found.offset,
                 None => {
-                    // A matching record may be committed between the search and the barrier.
+                    // Search again, because a matching record may have been committed between the first search and the
+                    // lookup of the end.
                     let end = latest(plane, partition).await?;
                     find_timestamp(plane, partition, timestamp_ms).await?.map_or(end, |found| found.offset)
                 }
@@ -142,6 +143,7 @@ async fn check_offset(
             is_kept = offset <= barrier;
         }
     }
+
     if is_kept {
         return Ok(offset);
     }
@@ -159,7 +161,8 @@ pub(crate) fn read_error(
     let leadership = *partition.log().leadership().borrow();
     let error = match failure {
         ReadFailure::Log(error) => error,
-        // A follower may lack the entry that adds or deletes an object.
+        // A follower may not have applied the entry that adds or deletes an object yet, so the client must ask the
+        // leader.
         ReadFailure::Cold(error) if !leadership.is_serving => {
             let leader = reply_error::leader_hint(&plane.table.load(), leadership);
             return Box::new(v1::Error { leader, ..v1::Error::new(ErrorCode::FetchFromLeader, error.to_string()) });
@@ -167,6 +170,7 @@ pub(crate) fn read_error(
         ReadFailure::Cold(error) => return Box::new(error.clone().into()),
         ReadFailure::NotLoaded(_) => return Box::new(v1::Error::new(ErrorCode::StorageError, failure.to_string())),
     };
+
     if let ReadError::Damaged(damage) = error
         && let Some(lost) =
             partition.log().damaged_records().iter().find(|it| it.is_final && it.offsets.contains(&damage.offset))

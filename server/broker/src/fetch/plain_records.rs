@@ -96,6 +96,7 @@ pub async fn serve_records(
             (bytes.min(ORDINARY_MESSAGE_BYTES_MAX), bytes)
         }
     };
+
     let started = async {
         let (partition, permit) =
             locate::find::<ReadTopic>(&plane, &access, &topic, PartitionId::new(request.partition))?;
@@ -106,6 +107,7 @@ pub async fn serve_records(
         Ok(started) => started,
         Err(error) => return Ok(Either::Left(stream::iter([Ok(failure(error))]))),
     };
+
     let session = RecordsSession {
         ending: plane.ending(),
         _counted: plane.metrics.stream("FetchRecords"),
@@ -121,6 +123,7 @@ pub async fn serve_records(
         held: None,
         failed: None,
     };
+
     let next = |(session, mut revoked): (Option<Box<RecordsSession>>, BoxFuture<'static, Denied>)| async move {
         let session = session?;
         let (response, session) = tokio::select! {
@@ -143,6 +146,7 @@ impl RecordsSession {
             if self.is_done() {
                 return None;
             }
+
             if self.held.is_none() && self.records.is_none() && self.batches.is_empty() {
                 let before = self.position;
                 match self.read().await {
@@ -157,6 +161,7 @@ impl RecordsSession {
                 }
                 continue;
             }
+
             let before = self.position;
             let (session, records) = match self.take_records().await {
                 Ok(taken) => taken,
@@ -194,6 +199,7 @@ impl RecordsSession {
             () = ended(&mut self.ending) => return Ok(None),
         };
         let limit = self.end.map_or(limit, |end| end.min(limit));
+
         let partition = Arc::clone(&self.partition);
         let read_seconds = self.plane.metrics.read_seconds.clone();
         let read = move |chunk: Option<&ColdChunk>| {
@@ -205,6 +211,7 @@ impl RecordsSession {
         let read = self.partition.read_in(&self.plane.blocking, read).await;
         let (ReadBatches { batches, next_offset }, _) =
             read.map_err(|error| locate::read_error(&self.plane, &self.partition, limit, &error))?;
+
         if batches.is_empty() {
             self.position = self.position.max(next_offset);
         }
@@ -239,6 +246,7 @@ impl RecordsSession {
                     break;
                 }
             };
+
             let record_bytes = record.encoded_len() + AROUND_A_RECORD_BYTES;
             if bytes > 0 && bytes + record_bytes > several_bytes_max {
                 self.held = Some(record);
@@ -247,6 +255,7 @@ impl RecordsSession {
             if record_bytes > single_bytes_max {
                 return Err(too_large(record.offset, record_bytes, single_bytes_max));
             }
+
             bytes += record_bytes;
             self.position = Offset::new(record.offset).next();
             self.records_left = self.records_left.map(|left| left - 1);
@@ -274,6 +283,7 @@ impl RecordsSession {
                 self.records = Some(Rest { records, timestamp_type, next_offset: header.next_offset() });
                 continue;
             };
+
             match rest.records.next() {
                 Some(Ok(record)) if record.offset < self.position => {}
                 Some(Ok(record)) if self.end.is_some_and(|end| record.offset >= end) => {

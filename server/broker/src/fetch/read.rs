@@ -30,8 +30,8 @@ pub struct BatchRead {
 }
 
 impl BatchRead {
-    /// Reads at once, if that needs neither the disk nor a filter, which decompresses batches. Failures are left to
-    /// [`BatchRead::run`].
+    /// Reads on the calling thread if the data is in memory and there is no filter, which would decompress batches.
+    /// Otherwise, and after any error, returns `None`: the caller then uses [`BatchRead::run`], which reports errors.
     pub fn try_now(&self, plane: &DataPlane, partition: &HostedPartition, place: &mut ReadPlace) -> Option<Found> {
         if self.filter.is_some() || !partition.log().reader().has_in_memory(place, self.max_bytes) {
             return None;
@@ -75,16 +75,20 @@ fn read_batches(
     let from = place.offset();
     let (found, has_aborted) = partition.read(chunk, isolation, place, limit, max_bytes)?;
     let bounds = Bounds::of(partition, isolation);
+
     let read_count = found.batches.len();
-    // Compaction may have removed the last batches of the log, and then no batch takes the client to the end.
+    // Compaction may have removed the last batches of the log. No batch then moves the client to the end, so the
+    // response must carry the next offset.
     let reached = found.batches.last().map_or(from.get(), |last| last.header().last_offset().get() + 1);
     let ends_in_gap = reached < found.next_offset.get() && found.next_offset >= limit;
+
     let limits = partition.decode_limits();
     let is_wanted = |batch: &RecordBatch| filter.is_none_or(|filter| has_match(batch, filter, limits));
     let mut records = 0;
     let wanted = found.batches.into_iter().filter(is_wanted);
     let wanted = wanted.inspect(|batch| records += u64::from(batch.header().record_count()));
     let batches: Vec<Bytes> = wanted.map(RecordBatch::into_bytes).collect();
+
     partition.traffic().fetched(records, batches.iter().map(Bytes::len).sum());
     plane.metrics.batches_filtered((read_count - batches.len()) as u64);
     plane.metrics.read_seconds.observe(started_at.elapsed().as_secs_f64());
@@ -99,7 +103,7 @@ fn read_batches(
 impl Bounds {
     pub(super) fn of(partition: &HostedPartition, isolation: IsolationLevel) -> Self {
         let log = partition.log();
-        // In this order, the last stable offset is at most the high watermark.
+        // Read the last stable offset first. Both only rise, so it then cannot exceed the high watermark.
         let last_stable_offset = *log.last_stable_offset().borrow();
         let high_watermark = *log.high_watermark().borrow();
         let readable_end = if isolation == IsolationLevel::ReadCommitted { last_stable_offset } else { high_watermark };

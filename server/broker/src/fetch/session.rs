@@ -75,7 +75,7 @@ struct OpenPartition {
     rise: Option<AbortHandle>,
     /// Cancels waiting for the latest download from the object store.
     download: Option<AbortHandle>,
-    /// The position whose download has ended, until it is read.
+    /// The token of the position whose download has ended. It is cleared by the next read from the object store.
     downloaded: Option<Token>,
 }
 
@@ -192,6 +192,7 @@ impl FetchSession {
         if request.commands.len() > COMMANDS_MAX {
             return Err(StreamError::Commands { count: request.commands.len() });
         }
+
         for (place, wire) in request.commands.into_iter().enumerate() {
             let (fetch_id, command) = command(place, wire)?;
             let mut out = Decisions::default();
@@ -201,6 +202,7 @@ impl FetchSession {
         Ok(())
     }
 
+    /// Reports a completed operation to the state, and executes the resulting decisions.
     fn on(&mut self, event: Option<Event>) -> Result<(), StreamError> {
         let mut out = Decisions::default();
         match event {
@@ -247,12 +249,15 @@ impl FetchSession {
         }
     }
 
+    /// Starts to resolve a position. An `open` first finds and authorizes its partition, and a `seek` keeps the open
+    /// one.
     fn locate(&mut self, locate: Locate) {
         let Locate { fetch_id, token, target } = locate;
         let plane = Arc::clone(&self.plane);
         let access = self.access.clone();
         let isolation = self.open.get(&fetch_id).map_or(target.isolation, |open| open.isolation);
         let open = self.open.get(&fetch_id).map(|open| (Arc::clone(&open.partition), open.permit.clone()));
+
         let lookup = async move {
             let found = match (target.partition, open) {
                 (Some((topic, partition)), _) => locate::find(&plane, &access, &topic, partition),
@@ -287,6 +292,7 @@ impl FetchSession {
             return located;
         }
         self.forget(fetch_id);
+
         let removed = partition.removal();
         let elsewhere = partition.log().read_elsewhere(from_follower);
         let plane = Arc::clone(&self.plane);
@@ -307,6 +313,7 @@ impl FetchSession {
             Event::Ended { fetch_id, error: Box::new(error) }
         });
         self.events.push(ended.map(Result::ok).boxed());
+
         self.open.insert(
             fetch_id,
             OpenPartition {
@@ -324,6 +331,7 @@ impl FetchSession {
         located
     }
 
+    /// Starts to wait until a partition's readable end rises. Cancels any earlier wait for that partition.
     fn watch(&mut self, watch: Watch) {
         let Watch { fetch_id, token, above } = watch;
         let Some(open) = self.open.get_mut(&fetch_id) else { return };
@@ -350,6 +358,7 @@ impl FetchSession {
         let Some(open) = self.open.get_mut(&fetch_id) else {
             return self.on(Some(Event::Read { fetch_id, token, found: Err(locate::ending()), place: None }));
         };
+
         let place = open.place.take().filter(|place| place.offset() == read.from);
         let mut place = place.unwrap_or_else(|| ReadPlace::at(read.from));
         let mut batches = BatchRead {
@@ -359,6 +368,7 @@ impl FetchSession {
             filter: open.filter.clone(),
             chunks_ahead: 0,
         };
+
         if let Some(found) = batches.try_now(&self.plane, &open.partition, &mut place) {
             self.cold_turns.end(fetch_id);
             return self.on(Some(Event::Read { fetch_id, token, found: Ok(found), place: Some(place) }));
@@ -385,17 +395,20 @@ impl FetchSession {
         Ok(())
     }
 
-    /// Returns whether a read from the object store must wait for a turn, or for a download, which this starts.
+    /// Returns whether a read from the object store must be postponed, until the partition has a turn or a download has
+    /// ended. Starts that download.
     fn awaits_store(&mut self, read: &Read) -> bool {
         let Read { fetch_id, token, from, .. } = *read;
         let Some(open) = self.open.get_mut(&fetch_id) else { return false };
-        // After one download, the read waits for any further one, so that it ends even if the cache is crowded.
+        // A read is postponed for only one download. If a crowded cache has evicted the chunk again, the read itself
+        // waits for the next download, so that it is sure to end.
         if open.downloaded.take() == Some(token) {
             return false;
         }
         if !self.cold_turns.may_read(fetch_id, open.partition.presence(from) == Presence::Absent) {
             return true;
         }
+
         let Some(download) = open.partition.prefetch(from) else { return false };
         let (download, handle) = abortable(download.map(move |()| Event::Downloaded { fetch_id, token }));
         open.download.replace(handle).inspect(AbortHandle::abort);
@@ -417,6 +430,7 @@ impl FetchSession {
         self.cache_share.divide(partitions)
     }
 
+    /// Drops a closed partition, and cancels the futures that watch it.
     fn forget(&mut self, fetch_id: u32) {
         self.cold_turns.remove(fetch_id);
         if let Some(open) = self.open.remove(&fetch_id) {

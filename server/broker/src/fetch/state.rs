@@ -69,7 +69,7 @@ struct Reading {
     end: Option<Offset>,
     /// The last known [`Bounds::readable_end`].
     readable_end: Offset,
-    /// Whether the session is waiting for it to rise.
+    /// Whether the session is waiting for `readable_end` to rise.
     is_watched: bool,
 }
 
@@ -127,7 +127,7 @@ pub(super) struct Bounds {
     pub(super) log_start_offset: Offset,
     pub(super) last_stable_offset: Offset,
     pub(super) high_watermark: Offset,
-    /// One of the last two, by the reader's isolation level.
+    /// Where the reader must stop: the last stable offset for committed reads, and otherwise the high watermark.
     pub(super) readable_end: Offset,
 }
 
@@ -177,6 +177,7 @@ impl FetchState {
             self.deferred += 1;
             return Ok(());
         }
+
         match command {
             Command::Open { .. } => return Err(StreamError::AlreadyOpen { fetch_id }),
             Command::Seek(seek) => self.seek(fetch_id, seek, out),
@@ -213,6 +214,7 @@ impl FetchState {
         let end = *end;
         let deferred = std::mem::take(deferred);
         self.deferred -= deferred.len();
+
         match located {
             Err(error) => self.close(fetch_id, v1::FetchCloseReason::Failed, Some(*error), out),
             Ok(located) => {
@@ -227,6 +229,7 @@ impl FetchState {
                 self.go_on(fetch_id, out);
             }
         }
+
         for command in deferred {
             self.command(fetch_id, command, out)?;
         }
@@ -262,6 +265,7 @@ impl FetchState {
         if self.is_reading {
             return None;
         }
+
         while let Some(fetch_id) = self.turns.pop_front() {
             let Some(partition) = self.partitions.get_mut(&fetch_id) else { continue };
             partition.has_turn = false;
@@ -288,7 +292,7 @@ impl FetchState {
         }
     }
 
-    /// Queues a partition again that has waited for its turn to download.
+    /// Queues a partition again, after it has got its turn to download.
     pub(super) fn admit_read(&mut self, fetch_id: u32, out: &mut Decisions) {
         self.take_turn(fetch_id, out);
     }
@@ -317,6 +321,7 @@ impl FetchState {
             Ok(found) => found,
             Err(error) => return self.close(fetch_id, v1::FetchCloseReason::Failed, Some(*error), out),
         };
+
         let is_stuck = found.batches.is_empty() && found.next_offset <= reading.position;
         reading.readable_end = reading.readable_end.max(found.bounds.readable_end);
         reading.position = reading.position.max(found.next_offset);
@@ -326,6 +331,7 @@ impl FetchState {
             self.watch(fetch_id, out);
             return;
         }
+
         if !found.batches.is_empty() || found.is_filtered {
             self.push(fetch_id, found, out);
         }
@@ -341,6 +347,7 @@ impl FetchState {
             out.items.push(closed(v1::Error { limit: Some(limit), ..error }));
             return;
         }
+
         match target {
             Err(error) => out.items.push(closed(*error)),
             Ok(target) => {
@@ -380,6 +387,7 @@ impl FetchState {
         }
     }
 
+    /// Queues a partition for a read, or waits for new records if it has none to send.
     fn take_turn(&mut self, fetch_id: u32, out: &mut Decisions) {
         let Some(partition) = self.partitions.get_mut(&fetch_id) else { return };
         let Phase::Reading(reading) = &partition.phase else { return };
@@ -400,6 +408,7 @@ impl FetchState {
         }
     }
 
+    /// Queues batches for the client, and charges them to its credit.
     fn push(&mut self, fetch_id: u32, found: Found, out: &mut Decisions) {
         let Some(partition) = self.partitions.get(&fetch_id) else { return };
         let bytes: usize = found.batches.iter().map(Bytes::len).sum();

@@ -33,10 +33,12 @@ pub struct HostedPartition {
     traffic: TopicTraffic,
     /// Reads the records that are only in the object store.
     cold: Option<Arc<ColdReader>>,
-    /// The damage that a reader has last met there. Downloads share it.
+    /// The damage that a reader last found in the object store. It is shared with the tasks that download.
     damage: Arc<Mutex<Option<Box<Damage>>>>,
-    /// Tells when the topic is promoted; `None` unless a mirror was copying it when the replica was opened.
+    /// The metadata, which show when a mirrored topic is promoted; `None` unless a mirror was copying the topic when
+    /// the replica was opened.
     mirror: Option<watch::Receiver<MetadataState>>,
+    /// The offsets at which queues are full. The references are weak, so that a limit ends when its queue drops it.
     end_limits: Mutex<Vec<Weak<EndLimit>>>,
     /// `None` without recent idempotent writes. Each such write holds the lock from its check until it is queued.
     pub(crate) write_ids: tokio::sync::Mutex<Option<Box<WriteIds>>>,

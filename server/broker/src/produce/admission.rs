@@ -28,10 +28,12 @@ use crate::reply_error;
 /// the validation.
 const CHECKED_INLINE_BYTES_MAX: usize = 512 * 1024;
 
-/// The same for the records of a compressed batch, which cost far more for each byte: 64 KB take 250 µs under gzip.
+/// A compressed batch is validated on the blocking pool if its records exceed this size. The limit is lower, because
+/// each byte costs far more: 64 KB take 250 µs with gzip.
 const DECOMPRESSED_INLINE_BYTES_MAX: u32 = 64 * 1024;
 
-/// A larger compressed batch is unlikely to stay within that, so it is not tried.
+/// A compressed batch above this size goes to the blocking pool at once, because its records would probably exceed
+/// `DECOMPRESSED_INLINE_BYTES_MAX`.
 const COMPRESSED_INLINE_BYTES_MAX: usize = 8 * 1024;
 
 /// How long a producer waits before it repeats a batch that a full queue has refused.
@@ -55,7 +57,7 @@ pub enum Encoder {
     },
 }
 
-/// What a producer has sent with a batch, beside the batch itself.
+/// What a producer requires of the append of a batch.
 #[derive(Debug)]
 pub(crate) enum Terms {
     /// The batch belongs to a transaction.
@@ -80,7 +82,8 @@ impl Terms {
             (None, ..) if header.is_transactional() => {
                 return refused(ErrorCode::InvalidTxnState, "the batch is transactional, but has no transactional id");
             }
-            // In the batch of a client, an ID is only a header that it has copied.
+            // Only brokers make idempotent writes. If the batch of a client has a write ID, the client has merely
+            // copied that header from another record.
             (None, None, None) if *access.identity() == Identity::Broker || access.is_of_unproven_broker() => {
                 return Ok(WriteId::of(batch).map(|id| Box::new(Self::Once(id))));
             }
@@ -107,7 +110,7 @@ impl Terms {
         matches!(self, Self::Transaction(it, _) if partition.log().has_open_transaction(&it.id, it.producer))
     }
 
-    /// Adds the partition to the batch's transaction if necessary, and returns what is left to the log.
+    /// Adds the partition to the batch's transaction if necessary, and returns what the log still has to enforce.
     async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<Remaining, v1::Error> {
         match self {
             Self::Once(id) => Ok(Remaining::Once(*id)),
@@ -119,7 +122,8 @@ impl Terms {
                 let begin = participation::prepare(plane, partition, transaction, Joining::Add).await?;
                 Ok(begin.map_or(Remaining::Condition(AppendCondition::StartsAtZero), Remaining::Begin))
             }
-            // In version 1 of Kafka's transactions, the epoch and the sequences go on from earlier transactions.
+            // In version 1 of Kafka's transactions, the epoch and the sequences continue from earlier transactions, so
+            // the batch need not start at sequence 0.
             Self::Transaction(transaction, Joining::Verify) => {
                 participation::join(plane, partition, transaction, Joining::Verify).await?;
                 Ok(Remaining::Nothing)
@@ -128,7 +132,7 @@ impl Terms {
     }
 }
 
-/// The part of a batch's terms that the log must meet.
+/// The part of a requirement that only the log can enforce, when it appends the batch.
 enum Remaining {
     Nothing,
     Condition(AppendCondition),
@@ -147,7 +151,7 @@ pub enum Refusal {
     OldCluster(Compression),
     /// The log rejected the batch.
     Log(ProduceError),
-    /// The terms of the batch cannot be met.
+    /// A requirement of the batch cannot be met.
     Terms(Box<v1::Error>),
     /// Free disk space is below the reserve.
     DiskFull(DiskShortage),
@@ -224,11 +228,13 @@ pub(crate) async fn append(
         return Err(Refusal::Log(ProduceError::NotLeader(leadership)));
     }
     partition.check_not_mirrored().map_err(Refusal::Terms)?;
+
     if let Err(refusal) = check_room(plane, partition, &batch, terms.as_deref()) {
-        // The repeat of a stored write needs no room.
+        // If this is the retry of a write that is already stored, it succeeds without any room.
         let Some(&Terms::Once(id)) = terms.as_deref() else { return Err(refusal) };
         return Box::pin(once::find(plane, partition, id)).await.map_err(Refusal::Terms)?.ok_or(refusal);
     }
+
     let settings = partition.settings();
     let now_ms = plane.now_ms();
     let mut limits = match encoder {
@@ -237,12 +243,14 @@ pub(crate) async fn append(
     };
     limits.batch_bytes_max = limits.batch_bytes_max.min(BATCH_BYTES_CEILING);
     limits.compare_compressed_times = encoder == Encoder::Other;
+
     let codec = batch.header().compression();
     let is_foreign = matches!(codec, Compression::Snappy | Compression::Zstd);
     if is_foreign && !plane.has_second_version() {
         return Err(Refusal::OldCluster(codec));
     }
     limits.walk_compressed |= is_foreign;
+
     let mut batch = check(&plane.validation, batch, limits).await?;
     if settings.timestamp_type == TimestampType::LogAppendTime {
         // Set the batch's timestamp type to log append time. `now_ms` is provisional: when the log assigns the offset,
@@ -250,9 +258,12 @@ pub(crate) async fn append(
         let stamped = batch.with_log_append_time(now_ms);
         batch = stamped.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
     }
-    // Any client can send the header with an ID, so later leaders trust only the batches that are marked here.
+
+    // Any client can send the header with a write ID. So the broker marks its own idempotent writes, and later leaders
+    // trust the ID only in marked batches.
     let marked = batch.with_write_mark(matches!(terms.as_deref(), Some(Terms::Once(_))));
     let batch = marked.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
+
     let remaining = match terms {
         Some(terms) => Box::pin(terms.meet(plane, partition)).await.map_err(|error| Refusal::Terms(Box::new(error)))?,
         None => Remaining::Nothing,
@@ -264,7 +275,7 @@ pub(crate) async fn append(
         }
         Remaining::Begin(begin) => log.begin_with(begin, batch, watcher),
         Remaining::Condition(condition) => log.append_if(batch, condition, watcher),
-        // librdkafka takes the success of a batch for the success of all earlier ones, so a batch must not overtake them.
+        // When a batch succeeds, librdkafka assumes that all earlier ones have too, so a batch must not overtake them.
         Remaining::Nothing if encoder == (Encoder::Kafka { retries_safely: true }) => {
             log.append_if(batch, AppendCondition::StartsAtOldest, watcher)
         }
@@ -281,7 +292,7 @@ fn check_room(
     terms: Option<&Terms>,
 ) -> Result<(), Refusal> {
     reserve::check_space(plane, partition, batch)?;
-    // A queue cannot pass an open transaction, so that one would wait for room forever.
+    // An open transaction may continue. The queue cannot deliver records beyond it, so it would wait for room forever.
     if let Some(queue) = partition.full_queue()
         && !terms.is_some_and(|terms| terms.is_open_in(partition))
     {
@@ -290,21 +301,25 @@ fn check_room(
     Ok(())
 }
 
+/// Validates a batch: on this thread if that is cheap, and otherwise on the blocking pool.
 async fn check(pool: &BlockingPool, batch: RecordBatch, limits: ProduceLimits) -> Result<RecordBatch, Refusal> {
     let is_compressed = batch.header().compression() != Compression::None;
     let must_decompress = is_compressed && (limits.walk_compressed || limits.compare_compressed_times);
     if !must_decompress && batch.bytes().len() <= CHECKED_INLINE_BYTES_MAX {
         return validate(batch, limits).map_err(Refusal::Batch);
     }
-    // The decoder of zstd fills its window, of up to 128 MiB, before it returns a byte. So no limit bounds its work.
+
+    // Try a small compressed batch on this thread, with a low limit on its decompressed size. zstd is excluded: its
+    // decoder fills a window of up to 128 MiB before it returns a byte, so the limit would not bound its work.
     if batch.bytes().len() <= COMPRESSED_INLINE_BYTES_MAX && batch.header().compression() != Compression::Zstd {
         let mut inline = limits;
         inline.decode.decompressed_bytes_max = limits.decode.decompressed_bytes_max.min(DECOMPRESSED_INLINE_BYTES_MAX);
-        // Only the real limits may refuse a batch.
+        // A failure may be due to the lowered limit, so the pool then validates the batch with the real one.
         if let Ok(checked) = validate(batch.clone(), inline) {
             return Ok(checked);
         }
     }
+
     pool.run(move || validate(batch, limits)).await.ok_or(Refusal::NotChecked)?.map_err(Refusal::Batch)
 }
 

@@ -62,12 +62,14 @@ impl FailedProducers {
         if self.failed.is_empty() {
             return false;
         }
+
         let Entry::Occupied(failed) = self.failed.entry((topic.clone(), partition, stamp.id)) else { return false };
         let first = *failed.get();
         if first.epoch == stamp.epoch && ahead_by(first.base_sequence, base_sequence) > AHEAD_MAX {
             // The batch precedes the failed ones, so it overtakes none. The log detects duplicates itself.
             return false;
         }
+
         let is_new = (1..=AHEAD_MAX).contains(&ahead_by(first.last, base_sequence));
         if first.epoch != stamp.epoch || !is_new {
             failed.remove();

@@ -25,18 +25,20 @@ use crate::fetch::locate::{log_error, read_error};
 use crate::partitions::hosted::HostedPartition;
 use crate::partitions::write_ids::{InFlight, WINDOW, WriteId, WriteIds};
 
-/// A leader loads the IDs of only as many segments as hold this much.
+/// A leader loads the IDs from only the newest segments that add up to this size, so that loading ends in bounded time.
 const LOADED_BYTES: u64 = 1024 * 1024 * 1024;
 
-/// What a leader reads at once while it loads IDs.
+/// How many bytes a leader reads in one step while it loads IDs.
 const STEP_BYTES: u64 = 8 * 1024 * 1024;
 
+/// How often a partition forgets the IDs of old writes.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The result of one step of loading.
 struct Loaded {
     /// Each ID with the base offset of its batch.
     writes: Vec<(WriteId, Offset)>,
+    /// The offsets that are still to be loaded.
     rest: Range<Offset>,
 }
 
@@ -121,6 +123,7 @@ async fn current_ids<'a>(
         if ids.unloaded.as_ref().is_some_and(Range::is_empty) {
             return Ok(ids);
         }
+
         let hosted = Arc::clone(partition);
         let end = *partition.log().high_watermark().borrow();
         let now_ms = plane.now_ms();
@@ -130,9 +133,11 @@ async fn current_ids<'a>(
             None => Ok(Loaded { writes: Vec::new(), rest: window_start(&hosted.log().whole_log(), end, now_ms)?..end }),
         };
         let loaded = partition.read_in(&plane.blocking, step).await;
-        // After an error, the next call starts over, because the window may have passed a damaged batch.
+        // After an error, the next call starts over. By then, a damaged batch may be too old to be loaded, and then no
+        // longer stops the writes.
         ids.unloaded = None;
         let loaded = loaded.map_err(|error| read_error(plane, partition, end, &error))?;
+
         for (id, base_offset) in loaded.writes {
             ids.remember(id, base_offset);
         }
@@ -153,6 +158,8 @@ fn window_start(log: &WholeLog, end: Offset, now_ms: i64) -> Result<Offset, Read
             break;
         }
     }
+
+    // Search for the first record that was appended within the window.
     let mut high = end.get();
     while low < high {
         let middle = low.midpoint(high);
@@ -162,6 +169,8 @@ fn window_start(log: &WholeLog, end: Offset, now_ms: i64) -> Result<Offset, Read
             high = middle;
         }
     }
+
+    // If the window reaches beyond the local log, extend it by whole objects.
     let mut start = Offset::new(low);
     let objects = log.tier.iter().flat_map(|tier| tier.rows.iter().rev()).map(|row| row.span);
     for span in objects.filter(|span| span.start.offset < local_start) {

@@ -35,7 +35,7 @@ const RECORDS_MAX: usize = 10_000;
 /// For each partition, the indexes of its records in the request.
 type Shares = BTreeMap<u32, Vec<usize>>;
 
-/// The circumstances of a call.
+/// The caller and the limits of one call.
 pub struct Call {
     pub access: Access,
     pub budget: InFlightBudget,
@@ -67,10 +67,12 @@ pub async fn produce_records(
     }
     let count = request.records.len();
     reply_error::check_limit("records_max", RECORDS_MAX, count, || format!("request has {count} records"))?;
+
     let permit = match access.topic(&topic, plane.table.load().topic(&topic).ok().map(|topic| &topic.name)) {
         Ok(permit) => permit,
         Err(denied) => return Ok(all(&request, None, &denied.into())),
     };
+
     // The batches are not built yet, so reserve the size of the encoded request. The batches are rarely larger.
     let bytes = batch_cost(prost::Message::encoded_len(&request));
     let own_deadline = Instant::now() + plane.config.request_timeout;
@@ -79,6 +81,7 @@ pub async fn produce_records(
         let message = "too many bytes are in flight on the connection or the broker";
         return Ok(all(&request, request.partition, &reply_error::overloaded(message)));
     };
+
     let forwarder = plane.other_brokers().ok().filter(|_| may_forward);
     let forwarding = forwarder.map(|forwarder| Forwarding { forwarder, places: Semaphore::new(FORWARDED_AT_ONCE_MAX) });
     Ok(answer(&plane, &permit, &request, forwarding.as_ref(), deadline).await)
@@ -90,6 +93,7 @@ struct Forwarding<'a> {
     places: Semaphore,
 }
 
+/// Appends the records of all partitions concurrently, and returns their results in the order of the request.
 async fn answer(
     plane: &Arc<DataPlane>,
     permit: &Permit<WriteTopic>,
@@ -110,6 +114,7 @@ async fn answer(
         Ok(shares) => shares,
         Err(error) => return all(request, request.partition, &error),
     };
+
     let appends = shares.iter().map(|(partition, places)| {
         let share = Share { topology: &topology, topic, request, partition: *partition, places };
         async move {
@@ -120,6 +125,7 @@ async fn answer(
         }
     });
     let outcomes = join_all(appends).await;
+
     let mut results = vec![v1::ProduceRecordsResult::default(); request.records.len()];
     for ((partition, places), outcome) in shares.iter().zip(outcomes) {
         for (rank, place) in (0..).zip(places) {
@@ -169,6 +175,7 @@ fn shares(topic: &Topic, request: &v1::ProduceRecordsRequest) -> Result<Shares, 
         let message = format!("topic {} has no partitions here yet", topic.name);
         return Err(Box::new(v1::Error::new(ErrorCode::UnknownTopicOrPartition, message)));
     }
+
     // Send all keyless records of this call to one partition, so that they stay together and in order.
     let keyless = || keyless_partition(topic).unwrap_or(0);
     let mut chosen = None;
@@ -225,6 +232,7 @@ async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outco
         let refusal = Refusal::Log(ProduceError::NotLeader(leadership));
         return Outcome::Refused(Box::new(refusal.to_error(plane, hosted, None)));
     }
+
     let now_ms = plane.now_ms();
     let batch = match build(hosted, request, places, now_ms) {
         Ok(batch) => batch,
@@ -232,6 +240,7 @@ async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outco
     };
     let records = batch.header().record_count();
     let bytes = batch.bytes().len();
+
     let commit = async {
         let pending = admission::append(plane, hosted, batch, None, Encoder::Own, None).await?;
         pending.await.map_err(Refusal::Log)
@@ -263,6 +272,7 @@ async fn forward(forwarding: &Forwarding<'_>, share: Share<'_>, error: Box<v1::E
     let Ok(Ok(_place)) = timeout_at(deadline, forwarding.places.acquire()).await else {
         return Outcome::Refused(error);
     };
+
     let records = v1::ProduceRecordsRequest {
         topic: request.topic.clone(),
         partition: Some(partition),

@@ -19,7 +19,8 @@ use crate::partitions::hosted::HostedPartition;
 /// The header of a message that has passed a dead-letter exchange.
 const AMQP_DEATHS: &str = "amqp-deaths";
 
-/// A leader does not know the free space of full followers. It sends them this fraction of the reserve for each stage.
+/// A leader does not know how much space a full follower has left. So for each stage, it sends full followers at most
+/// `1 / FOLLOWER_SHARE` of the reserve.
 const FOLLOWER_SHARE: u64 = 16;
 
 /// Refuses a batch for which this broker, or a majority of the replicas, has no room.
@@ -34,6 +35,7 @@ pub(super) fn check_space(
     let needs_loan = full_voters.is_some();
     let refusal = shortage.map(Refusal::DiskFull).or(full_voters.map(Refusal::FollowersFull));
     let Some(refusal) = refusal.filter(|_| !is_topology(plane, partition)) else { return Ok(()) };
+
     let Some(stage) = stage_of(batch, partition.decode_limits()) else { return Err(refusal) };
     let bytes = batch.bytes().len() as u64;
     let mut reserve = plane.disk_reserve.lock();
@@ -52,7 +54,8 @@ pub(super) fn is_dead_letter(batch: &RecordBatch, limits: DecodeLimits) -> bool 
     stage_of(batch, limits) == Some(Stage::Copy)
 }
 
-/// Returns the stage of a batch that starts with a dead letter. Brokers do not compress those.
+/// Returns the stage of a batch that starts with a dead letter; `None` for any other batch. Brokers do not compress
+/// dead letters, so a compressed batch need not be read.
 fn stage_of(batch: &RecordBatch, limits: DecodeLimits) -> Option<Stage> {
     if batch.header().compression() != Compression::None {
         return None;
@@ -63,7 +66,8 @@ fn stage_of(batch: &RecordBatch, limits: DecodeLimits) -> Option<Stage> {
     if has(DLQ_SOURCE) { Some(Stage::Copy) } else { has(AMQP_DEATHS).then_some(Stage::Forward) }
 }
 
-/// AMQP clients write their topology to consume and to delete a queue, which is the way out of a full disk.
+/// Checks whether this partition holds the AMQP topology. It is writable even on a full disk: consuming and deleting a
+/// queue both write to it, and they are how a client frees space.
 fn is_topology(plane: &DataPlane, partition: &HostedPartition) -> bool {
     let Ok(topic) = TopicName::new(AMQP_TOPIC).map(TopicSelector::Name) else { return false };
     plane.table.load().partition(&topic, PartitionId::new(0)).is_ok_and(|it| std::ptr::eq(&**it, partition))

@@ -1,7 +1,8 @@
 //! Delays the error that asks an unknown producer to retry.
 //!
-//! The partition takes the retry for the producer's oldest batch. But librdkafka has a thread for each broker, and the
-//! thread of the former leader may still hold an older batch. The delay gives it time to queue that batch again.
+//! The partition assumes that the retry is the producer's oldest batch. But librdkafka has a thread for each broker,
+//! and the thread of the former leader may still hold an older batch. The delay gives that thread time to queue its
+//! batch again.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ use tokio::time::Instant;
 
 const DELAY: Duration = Duration::from_millis(500);
 
-/// A stream waits once in this time, so a producer that many partitions have forgotten does not wait for each.
+/// A stream delays at most one error in this interval. Otherwise a producer that many partitions have forgotten would
+/// wait once for each of them.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The delays of one stream.

@@ -64,6 +64,7 @@ pub struct ProduceSession {
     steps: FuturesUnordered<BoxFuture<'static, Step>>,
     failed: FailedProducers,
     retry_delay: RetryDelay,
+    /// The acknowledgements for the next responses.
     ready: Vec<v1::ProduceAck>,
     _counted: OpenStream,
 }
@@ -141,6 +142,7 @@ impl ProduceSession {
                 let is_ending = *self.plane.ending().borrow();
                 return is_ending.then(|| Err(reply_error::shutting_down()));
             }
+
             let handled = tokio::select! {
                 Some(step) = self.steps.next(), if !self.steps.is_empty() => self.steps_done(step),
                 (request, bytes) = waiting(&mut self.admitting), if self.admitting.is_some() => {
@@ -177,6 +179,7 @@ impl ProduceSession {
         if bytes == 0 {
             return Ok(());
         }
+
         if let Some(bytes) = self.budget.try_acquire(bytes) {
             return self.take(request, bytes);
         }
@@ -185,6 +188,7 @@ impl ProduceSession {
         Ok(())
     }
 
+    /// Splits a request into its batches, each with its share of the in-flight budget.
     fn take(&mut self, request: v1::ProduceRequest, mut bytes: BytesInFlight) -> Result<(), CallError> {
         let acks = Acks::from_field(request.acks).map_err(|error| reply_error::refused_field(error, ""))?;
         let timeout = request.timeout_ms.map_or(Duration::MAX, |ms| Duration::from_millis(ms.into()));
@@ -196,6 +200,8 @@ impl ProduceSession {
         Ok(())
     }
 
+    /// Parses and authorizes a batch, and queues it behind the earlier batches of its partition. `place` is its
+    /// position in the request.
     fn take_batch(
         &mut self,
         place: usize,
@@ -213,11 +219,13 @@ impl ProduceSession {
                 return Ok(());
             }
         };
+
         let partition = PartitionId::new(batch.partition);
         let batch_bytes = batch.record_batch.len();
         let parsed = admission::parse(std::mem::take(&mut batch.record_batch));
         let stamp = parsed.as_ref().ok().and_then(|batch| batch.header().producer());
         let size = (parsed.as_ref().map_or(0, |batch| batch.header().record_count()), batch_bytes);
+
         let arrived_at = Instant::now();
         let topology = self.plane.table.snapshot();
         let trace = batch.traceparent.as_deref().and_then(TraceContext::parse).and_then(|context| {
@@ -229,6 +237,7 @@ impl ProduceSession {
             )
         });
         let info = BatchInfo { correlation_id, acks, deadline, topic, partition, stamp, arrived_at, size, trace };
+
         let (is_internal, hosted) = match self.find(&topology, &info.topic, partition) {
             Ok(found) => found,
             Err(error) => return self.refuse(info, error, bytes),
@@ -241,6 +250,7 @@ impl ProduceSession {
             Ok(parsed) => Terms::read(&batch, &parsed, self.joining, &self.access).map(|terms| (parsed, terms)),
             Err(refusal) => Err(Box::new(refusal.to_error(&self.plane, &hosted, stamp))),
         };
+
         let key = hosted.log().identity();
         let new_queue = || PartitionQueue::new(info.topic.clone(), Arc::clone(&hosted));
         let queue = self.queues.entry(key).or_insert_with(new_queue);
@@ -248,7 +258,8 @@ impl ProduceSession {
         self.start_next(key)
     }
 
-    /// Authorizes a batch and finds its partition. Also returns whether the topic is closed to the caller as internal.
+    /// Authorizes a batch and finds its partition. Also returns whether the topic is internal, and the caller may
+    /// therefore not write to it.
     fn find(
         &mut self,
         topology: &ClusterSnapshot,
@@ -263,9 +274,12 @@ impl ProduceSession {
         {
             self.permit = Some(self.access.topic(selector, topic.as_ref().ok().map(|topic| &topic.name))?);
         }
+
         let found = topic.and_then(|topic| Ok((topic, topology.partition(selector, partition)?)));
         let (topic, hosted) = found.map_err(|error| reply_error::lookup_error(topology, &error))?;
-        // Brokers send their own records to the leader. Without a cluster secret, they call without an identity.
+
+        // A broker writes to internal topics through their leader. Without a cluster secret, it cannot prove that it is
+        // a broker.
         let is_of_broker = || match topic.name.as_str() {
             AUDIT_TOPIC => *self.access.identity() == Identity::Broker,
             AMQP_TOPIC | IMAGE_TOPIC | PRESENCE_TOPIC => {
@@ -286,6 +300,7 @@ impl ProduceSession {
             queue.push(info, hosted, bytes, Err(Box::new(error)));
             return self.start_next(key);
         }
+
         self.note_failure(&info)?;
         self.note_refusal(&info, &error);
         self.ready.push(refused(info.correlation_id, error));
@@ -302,6 +317,7 @@ impl ProduceSession {
                 let behind = Refusal::Log(ProduceError::Behind);
                 if is_behind { Err(Box::new(behind.to_error(&self.plane, &pending.hosted, *stamp))) } else { Ok(batch) }
             });
+
             match content {
                 Err(error) => self.settle_refused(&pending, *error)?,
                 Ok((batch, terms)) => {
@@ -336,12 +352,14 @@ impl ProduceSession {
     }
 
     fn step_done(&mut self, step: Step) -> Result<(), CallError> {
+        // Hold this error back for a moment, so that the producer can queue its older batches again. See `retry_delay`.
         if let Step::Appended(batch, Err(Refusal::Log(ProduceError::UnknownProducer))) = &step
             && let Some(end) = self.retry_delay.start(Instant::now(), batch.info.deadline)
         {
             self.steps.push(sleep_until(end).map(|()| step).boxed());
             return Ok(());
         }
+
         match step {
             Step::Appended(batch, appended) => {
                 let key = batch.key();
@@ -407,6 +425,7 @@ impl ProduceSession {
         }
         self.plane.metrics.produce_seconds.observe(info.arrived_at.elapsed().as_secs_f64());
         info.trace.iter().for_each(|trace| trace.settled(Ok(outcome)));
+
         let ack = match info.acks {
             Acks::None => None,
             // `Acks::Leader` is also answered only after the commit, a stronger guarantee than it asks for.
@@ -422,6 +441,7 @@ impl ProduceSession {
         Ok(())
     }
 
+    /// Sets the acknowledgement of a batch. It is sent once all earlier batches of the partition have theirs.
     fn settle(&mut self, batch: &PendingBatch, ack: Option<v1::ProduceAck>) {
         if let Some(queue) = self.queues.get_mut(&batch.key()) {
             queue.settle(batch.ticket, ack);

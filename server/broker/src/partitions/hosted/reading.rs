@@ -1,7 +1,8 @@
 //! Reads a partition, wherever its records are.
 //!
-//! A read is synchronous. Below the local start, or at local damage that the store can replace, it needs a chunk, and
-//! fails with [`ReadFailure::NotLoaded`] without it. [`HostedPartition::read_in`] then downloads it, and reads again.
+//! A read is synchronous. It needs a chunk from the object store if its records are no longer on the local disk, or are
+//! damaged there and were uploaded. Without that chunk it fails with [`ReadFailure::NotLoaded`].
+//! [`HostedPartition::read_in`] then downloads the chunk, and reads again.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use super::HostedPartition;
 use crate::blocking_pool::BlockingPool;
 use crate::cold::{ColdChunk, ColdError, Objects, Presence, ReadFailure};
 
-/// A fetch reports a failed download after this time, because clients ask again at once.
+/// A fetch reports a failed download only after this delay, because clients retry at once and would spin.
 const FAILURE_DELAY: Duration = Duration::from_millis(250);
 
 /// Lost records never come back, so their alert ends once no reader has met them for this long.
@@ -63,6 +64,7 @@ impl HostedPartition {
                 self.log.reader().read_on(place, readable_end, max_bytes).map(|read| (read, false))
             }
         };
+
         let Range { start: offset, end } = match local {
             Err(ReadError::OffsetOutOfRange { offset, log_start_offset: local_start, log_end_offset }) => {
                 let log_start_offset = self.log.log_start_offset();
@@ -71,7 +73,8 @@ impl HostedPartition {
                 }
                 offset..local_start
             }
-            // Asking for a second chunk could make `read_in` alternate between two forever.
+            // Use the uploaded copy of damaged records, unless the read already has a chunk for other offsets. Asking
+            // for a second chunk could make `read_in` alternate between the two forever.
             Err(ReadError::Damaged(_))
                 if self.is_uploaded(from) && chunk.is_none_or(|it| it.offsets().contains(&from)) =>
             {
@@ -79,6 +82,7 @@ impl HostedPartition {
             }
             local => return Ok(local?),
         };
+
         let chunk = chunk.filter(|chunk| chunk.offsets().contains(&offset));
         let chunk = chunk.ok_or(ReadFailure::NotLoaded(offset..limit.min(end)))?;
         let (found, has_skipped) = chunk.read(isolation, offset..limit, max_bytes)?;
@@ -86,7 +90,8 @@ impl HostedPartition {
         Ok((found, has_skipped))
     }
 
-    /// Runs `read` on the pool, and again with the chunk that it lacks. It must be able to succeed with one chunk.
+    /// Runs `read` on the pool. If it lacks a chunk, downloads that chunk and runs `read` again. `read` must be able to
+    /// succeed with a single chunk.
     pub(crate) async fn read_in<T: Send + 'static>(
         self: &Arc<Self>,
         pool: &BlockingPool,
@@ -106,6 +111,7 @@ impl HostedPartition {
         if !matches!(outcome, Err(ReadFailure::NotLoaded(_))) {
             return outcome;
         }
+
         let partition = Arc::clone(self);
         let pool = pool.clone();
         in_task(async move {
@@ -136,6 +142,7 @@ impl HostedPartition {
         if unconstrained(objects.load_offset(offset)).now_or_never().is_some_and(|loaded| loaded.is_ok()) {
             return None;
         }
+
         let damage = Arc::clone(&self.damage);
         let download = in_task(async move {
             if let Some(error) = objects.reader.bucket.unless_silent(objects.load_offset(offset)).await.err() {
@@ -160,6 +167,7 @@ impl HostedPartition {
             Err(ReadError::IndexOutOfRange { .. }) => {}
             local => return Ok(local?.into_iter().next()),
         }
+
         let Some(objects) = self.objects() else { return Ok(None) };
         let damage = Arc::clone(&self.damage);
         in_task(async move {
@@ -184,6 +192,7 @@ impl HostedPartition {
         // The disk is searched first, so that records which leave it meanwhile are found in their objects.
         let search = move || reader.offset_for_timestamp(timestamp, limit, limits);
         let local = pool.run(search).await.ok_or(ColdError::Stopped)??;
+
         let local_start = self.local_start_offset();
         let Some(objects) = self.objects() else { return Ok(local) };
         let pool = pool.clone();
@@ -206,6 +215,7 @@ impl HostedPartition {
             if offset < local_start { Err(ColdError::Unlisted { offset }.into()) } else { Ok(local) }
         })
         .await;
+
         if let Err(ReadFailure::Cold(error)) = &found {
             note_damage(&self.damage, error);
         }
@@ -260,8 +270,9 @@ fn note_damage(damage: &parking_lot::Mutex<Option<Box<Damage>>>, error: &ColdErr
     }
 }
 
-/// Starts `work` in a task that ends when the future is dropped. A stream is not polled while its client stalls, and
-/// must hold neither memory of the cache nor a turn to download then.
+/// Starts `work` in a task that ends when the returned future is dropped. A stream is not polled while its client
+/// stalls. Without a task of its own, the download would hold memory of the cache and a turn to download for all that
+/// time.
 fn in_task<T: Send + 'static>(
     work: impl Future<Output = Result<T, ReadFailure>> + Send + 'static,
 ) -> BoxFuture<'static, Result<T, ReadFailure>> {
