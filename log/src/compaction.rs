@@ -228,7 +228,7 @@ impl CompactionPlan {
             };
             let mut cursor = rewrite::cursor(segment);
             while let Some(meta) = cursor.seek(|frame| frame.next_offset <= covered_to)? {
-                let (position_bytes, _) = cursor.place();
+                let (position_bytes, _) = cursor.position();
                 let frame = cursor.take(&meta)?;
                 let Some(batch) = frame.batch().filter(|batch| counts(&batch.header())) else { continue };
                 let unreadable =

@@ -98,7 +98,7 @@ impl LogReader {
     /// Returns the first index that may be uncommitted.
     #[must_use]
     pub fn committed_end(&self) -> RaftIndex {
-        self.shared.stable().index
+        self.shared.committed().index
     }
 
     /// Lists the segments, oldest first. The last one is active.
@@ -145,15 +145,15 @@ impl LogReader {
     /// # Errors
     /// The position of the entry could not be read.
     pub fn advance_committed(&self, end: RaftIndex) -> Result<(), ReadError> {
-        let _moving = self.shared.moving.lock();
+        let _guard = self.shared.truncation_lock.lock();
         let view = self.shared.view.load();
         let end = end.min(view.end.index);
-        if end <= self.shared.stable().index {
+        if end <= self.shared.committed().index {
             return Ok(());
         }
 
         let known = self.shared.frame_ends.lock().take(end);
-        let stable = if end == view.end.index {
+        let committed = if end == view.end.index {
             let active = view.segments.len() - 1;
             CommittedEnd {
                 index: end,
@@ -161,9 +161,9 @@ impl LogReader {
                 position_bytes: view.end.active_bytes,
             }
         } else {
-            known.map_or_else(|| self.stable_end_before(&view, end), Ok)?
+            known.map_or_else(|| self.committed_end_before(&view, end), Ok)?
         };
-        *self.shared.stable.lock() = stable;
+        *self.shared.committed.lock() = committed;
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl LogReader {
     /// Reads batches from `place`, across segments, and advances `place` if the read succeeds.
     fn read_at(&self, place: &mut ReadPlace, limit: Offset, max_bytes: u64) -> Result<ReadBatches, ReadError> {
         let from = place.offset();
-        let (found, next) = self.with_view(|view, stable| {
+        let (found, next) = self.with_view(|view, committed| {
             if from < view.log_start_offset || from > view.end.offset {
                 return Err(ReadError::OffsetOutOfRange {
                     offset: from,
@@ -217,8 +217,8 @@ impl LogReader {
                     if found.next_offset >= limit || is_full {
                         break;
                     }
-                    let known = place.cursor(view, stable, number, found.next_offset);
-                    let searched = || cursor_at_offset(view, stable, number, found.next_offset);
+                    let known = place.cursor(view, committed, number, found.next_offset);
+                    let searched = || cursor_at_offset(view, committed, number, found.next_offset);
                     let Some(mut cursor) = known.map_or_else(searched, |cursor| Ok(Some(cursor)))? else { break };
                     cursor.step(max_bytes.saturating_sub(read_bytes));
                     let full = read_segment(&mut cursor, limit, max_bytes, &mut read_bytes, &mut found);
@@ -253,8 +253,8 @@ impl LogReader {
     /// the disk.
     #[must_use]
     pub fn has_in_memory(&self, place: &ReadPlace, max_bytes: u64) -> bool {
-        let stable = self.shared.stable();
-        place.is_in_memory(&self.shared.view.load(), stable, max_bytes)
+        let committed = self.shared.committed();
+        place.is_in_memory(&self.shared.view.load(), committed, max_bytes)
     }
 
     /// Reads the entries from index `from` (inclusive) to `to` (exclusive), up to `max_bytes` of frames but at least
@@ -264,7 +264,7 @@ impl LogReader {
     /// [`ReadError::IndexOutOfRange`] if `from` is below [`LogReader::raft_start`] or `to` above the end. Damage or an
     /// I/O error fails the read only if no entry was read before it.
     pub fn read_entries(&self, from: RaftIndex, to: RaftIndex, max_bytes: u64) -> Result<Vec<Frame>, ReadError> {
-        self.with_view(|view, stable| {
+        self.with_view(|view, committed| {
             if from < view.raft_start || to > view.end.index {
                 return Err(ReadError::IndexOutOfRange {
                     from,
@@ -282,7 +282,7 @@ impl LogReader {
                     if next >= to {
                         break;
                     }
-                    let Some(mut cursor) = cursor_at_index(view, stable, number, next)? else { break };
+                    let Some(mut cursor) = cursor_at_index(view, committed, number, next)? else { break };
                     cursor.step(max_bytes.saturating_sub(read_bytes));
                     let full = read_segment_entries(&mut cursor, to, max_bytes, &mut read_bytes, &mut frames);
                     if full? {
@@ -311,13 +311,13 @@ impl LogReader {
         limit: Offset,
         decode_limits: DecodeLimits,
     ) -> Result<Option<TimestampOffset>, ReadError> {
-        self.with_view(|view, stable| {
+        self.with_view(|view, committed| {
             for number in view.segment_of_offset(view.log_start_offset)..view.segments.len() {
                 let max_timestamp = view.segments[number].summary.map(|summary| summary.max_timestamp);
                 if max_timestamp.is_some_and(|max| max.is_none_or(|max| max < timestamp)) {
                     continue;
                 }
-                let Some(mut cursor) = cursor_at_timestamp(view, stable, number, timestamp)? else { break };
+                let Some(mut cursor) = cursor_at_timestamp(view, committed, number, timestamp)? else { break };
                 let range = view.log_start_offset..limit.min(view.end.offset);
                 let found = first_record_since(&mut cursor, timestamp, range, decode_limits)?;
                 if found.is_some() {
@@ -335,8 +335,8 @@ impl LogReader {
     /// # Errors
     /// Damage and I/O errors.
     pub fn append_time_ms(&self, offset: Offset, limit: Offset) -> Result<Option<i64>, ReadError> {
-        self.with_view(|view, stable| {
-            let frame = frame_at_offset(view, stable, offset, limit)?;
+        self.with_view(|view, committed| {
+            let frame = frame_at_offset(view, committed, offset, limit)?;
             Ok(frame.map(|frame| self.estimated_append_time_ms(&frame)))
         })
     }
@@ -346,8 +346,8 @@ impl LogReader {
     /// # Errors
     /// Damage and I/O errors.
     pub fn stored_append_time_ms(&self, offset: Offset, limit: Offset) -> Result<Option<i64>, ReadError> {
-        self.with_view(|view, stable| {
-            Ok(frame_at_offset(view, stable, offset, limit)?.map(|frame| frame.stamp.append_time_ms))
+        self.with_view(|view, committed| {
+            Ok(frame_at_offset(view, committed, offset, limit)?.map(|frame| frame.stamp.append_time_ms))
         })
     }
 
@@ -356,9 +356,9 @@ impl LogReader {
     /// # Errors
     /// Damage and I/O errors.
     pub(crate) fn last_record_append_time_ms(&self) -> Result<Option<i64>, ReadError> {
-        self.with_view(|view, stable| {
+        self.with_view(|view, committed| {
             let last = Offset::new(view.end.offset.get().saturating_sub(1));
-            Ok(frame_at_offset(view, stable, last, view.end.offset)?.map(|frame| frame.stamp.append_time_ms))
+            Ok(frame_at_offset(view, committed, last, view.end.offset)?.map(|frame| frame.stamp.append_time_ms))
         })
     }
 
@@ -370,9 +370,9 @@ impl LogReader {
         loop {
             // Load the committed end before the view. Committed entries are never truncated, so an older committed end
             // is still valid for a newer view.
-            let stable = self.shared.stable();
+            let committed = self.shared.committed();
             let view = self.shared.view.load();
-            let outcome = read(&view, stable);
+            let outcome = read(&view, committed);
 
             let now = self.shared.view.load();
             let truncated = now.truncations != view.truncations;
@@ -392,13 +392,13 @@ impl LogReader {
     }
 
     /// Finds the byte position at which the entries below `end` end.
-    fn stable_end_before(&self, view: &LogView, end: RaftIndex) -> Result<CommittedEnd, ReadError> {
+    fn committed_end_before(&self, view: &LogView, end: RaftIndex) -> Result<CommittedEnd, ReadError> {
         let number = view.segment_of_index(RaftIndex::new(end.get().saturating_sub(1)));
-        let stable = self.shared.stable();
+        let committed = self.shared.committed();
         // The end of a sealed segment is known without a read, so the committed end can pass a damaged last frame.
         let ends_segment = view.segments.get(number + 1).is_some_and(|next| next.base_index() == end);
         let position_bytes =
-            if ends_segment { view.segment_bytes(number) } else { position_of_index(view, stable, number, end)? };
+            if ends_segment { view.segment_bytes(number) } else { position_of_index(view, committed, number, end)? };
         Ok(CommittedEnd { index: end, segment_base_index: view.segments[number].base_index(), position_bytes })
     }
 }
@@ -406,7 +406,7 @@ impl LogReader {
 /// Finds the frame of the first record at or after `offset` and below `limit`.
 fn frame_at_offset(
     view: &LogView,
-    stable: CommittedEnd,
+    committed: CommittedEnd,
     offset: Offset,
     limit: Offset,
 ) -> Result<Option<FrameMeta>, ReadError> {
@@ -416,7 +416,7 @@ fn frame_at_offset(
         return Ok(None);
     }
     for number in view.segment_of_offset(offset)..view.segments.len() {
-        let Some(mut cursor) = cursor_at_offset(view, stable, number, offset)? else { break };
+        let Some(mut cursor) = cursor_at_offset(view, committed, number, offset)? else { break };
         if let Some(frame) = cursor.seek(|frame| frame.next_offset <= offset)? {
             return Ok(Some(frame).filter(|frame| frame.base_offset < limit));
         }
@@ -486,7 +486,7 @@ fn first_record_since(
             return Ok(None);
         }
 
-        let (position_bytes, _) = cursor.place();
+        let (position_bytes, _) = cursor.position();
         let frame = cursor.take(&meta)?;
         let Some(batch) = frame.batch() else { continue };
         let unreadable = |error| ReadError::Batch { position_bytes, base_offset: meta.base_offset, error };

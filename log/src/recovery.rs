@@ -223,12 +223,12 @@ impl Opening {
         // Until the caller calls `advance_committed`, only entries below the Raft start index are known to be
         // committed.
         let before_start = names.iter().rev().find(|name| name.base_index <= checkpoint.raft_start);
-        let stable = CommittedEnd {
+        let committed = CommittedEnd {
             index: checkpoint.raft_start,
             segment_base_index: before_start.unwrap_or(&names[0]).base_index,
             position_bytes: SEGMENT_HEADER_BYTES as u64,
         };
-        Ok(LogWriter::new(Arc::clone(&self.context), config, segments, active, checkpoint, stable, journal_use))
+        Ok(LogWriter::new(Arc::clone(&self.context), config, segments, active, checkpoint, committed, journal_use))
     }
 
     /// Lists the segments, sorted.

@@ -23,7 +23,7 @@ use crate::continuity::{Density, FrameChain, FrameMeta};
 use crate::segment::Segment;
 use crate::segment::builder::NewSegment;
 use crate::segment::scan::ScanError;
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::writer::turn::CompactionTurn;
 use crate::writer::{LogWriter, WriteError};
 
@@ -34,7 +34,7 @@ pub struct Repair {
     /// Where the damaged segment ended when it was sealed.
     end: FrameChain,
     writing: NewSegment,
-    staging: Staging,
+    write_buffer: WriteBuffer,
     turn: CompactionTurn,
 }
 
@@ -52,7 +52,7 @@ impl LogWriter {
     /// # Errors
     /// The segment cannot be repaired, either for now or at all.
     pub fn begin_repair(&mut self, index: RaftIndex) -> Result<Repair, RepairError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let turn = self.compaction_turns.start().ok_or(RepairError::Compacting)?;
         let holds = |segment: &Arc<Segment>| segment.base_index() <= index;
         let number = self.segments.iter().rposition(holds).ok_or(RepairError::Gone)?;
@@ -64,11 +64,11 @@ impl LogWriter {
         if summary.is_compacted {
             return Err(RepairError::Compacted);
         }
-        if !self.shared.stable().covers(&damaged, summary.log_bytes) {
+        if !self.shared.committed().covers(&damaged, summary.log_bytes) {
             return Err(RepairError::NotCommitted);
         }
         let writing = NewSegment::create(&self.context, damaged.name, Density::Dense)?;
-        Ok(Repair { damaged, end: summary.end(), writing, staging: Staging::new(), turn })
+        Ok(Repair { damaged, end: summary.end(), writing, write_buffer: WriteBuffer::new(), turn })
     }
 
     /// Replaces the damaged segment by the rebuilt one. Does nothing if the segment has been deleted meanwhile.
@@ -76,7 +76,7 @@ impl LogWriter {
     /// # Errors
     /// If the disk is full, the damaged segment stays in place. Any other failed write poisons the log.
     pub fn install_repair(&mut self, repaired: &RepairedSegment) -> Result<(), WriteError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let damaged = &repaired.output.sources[0];
         match self.segments.iter().position(|segment| Arc::ptr_eq(segment, damaged)) {
             Some(number) => self.swap_in(number, &repaired.output),
@@ -105,7 +105,7 @@ impl Repair {
         if !is_sound || !follows || self.missing().is_empty() {
             return Err(RepairError::OtherEntry { index: meta.stamp.index });
         }
-        Ok(self.writing.write(&mut self.staging, frame)?)
+        Ok(self.writing.write(&mut self.write_buffer, frame)?)
     }
 
     /// Seals the rebuilt segment and makes it durable.

@@ -278,7 +278,7 @@ impl Segment {
 
     /// Drops the mapping after damage was found in it. The damage may be a page of zeros that stands in for one that
     /// was unreadable only for a moment.
-    pub(crate) fn doubt_mapping(&self) {
+    pub(crate) fn discard_mapping(&self) {
         self.mapping.discard();
     }
 
@@ -307,7 +307,7 @@ impl Segment {
 
     /// Reports that an index entry was wrong or has changed. The indexes of a sealed segment are then checked again
     /// before the next search.
-    pub(crate) fn doubt_indexes(&self) {
+    pub(crate) fn invalidate_indexes(&self) {
         let mut loaded = self.loaded_indexes();
         if self.summary.is_some() && !loaded.is_retired {
             *loaded = LoadedIndexes::default();

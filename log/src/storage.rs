@@ -30,7 +30,7 @@
 //! | `queues`, `work` | accept or reject requests, and give each log its turn |
 //! | `streak` | detects that only one log is busy |
 //! | `group_commit` | schedules writes and completions, and prepares jobs for the disk |
-//! | `group_commit/away`, `housekeeper` | run work that syncs beside the group commits, for the topics in turn |
+//! | `group_commit/lent_logs`, `housekeeper` | run work that syncs beside the group commits, for the topics in turn |
 //! | `group_commit/parallel` | shares a backlog of appends among several threads |
 //! | `group_commit/generations` | tracks the room in the journal, and the segments that depend on it |
 //! | `owned_log` | the state of one log: its writer and waiting appends |

@@ -97,9 +97,9 @@ pub(crate) struct SharedLog {
     /// The current snapshot of the log. Only the writer replaces it.
     pub(crate) view: CurrentView,
     /// The committed end, which never decreases. Written by `LogReader::advance_committed`.
-    pub(crate) stable: Mutex<CommittedEnd>,
+    pub(crate) committed: Mutex<CommittedEnd>,
     /// Keeps a truncation from running while the committed end advances, so that committed entries are never truncated.
-    pub(crate) moving: Mutex<()>,
+    pub(crate) truncation_lock: Mutex<()>,
     /// Where the newest frames end, so that the committed end can advance without reading the segment.
     pub(crate) frame_ends: Mutex<FrameEnds>,
     /// Whether synced entries stay in the page cache. It is only a hint, so its ordering is relaxed.
@@ -114,8 +114,8 @@ pub(crate) struct SharedLog {
 
 impl SharedLog {
     /// Returns the committed end.
-    pub(crate) fn stable(&self) -> CommittedEnd {
-        *self.stable.lock()
+    pub(crate) fn committed(&self) -> CommittedEnd {
+        *self.committed.lock()
     }
 }
 

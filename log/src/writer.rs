@@ -26,14 +26,14 @@ use crate::append_journal::{AppendJournal, SegmentRange};
 use crate::checkpoint::{Checkpoint, CleanEnd, JournalKey};
 use crate::config::{ConfigError, LogConfig, RollLimits};
 use crate::continuity::FrameChain;
-use crate::environment::shortage::is_passing;
+use crate::environment::shortage::is_transient;
 use crate::environment::{Directory, StorageFile};
 use crate::identity::{LogIdentity, SegmentName};
 use crate::reader::LogReader;
 use crate::segment::committed_end::CommittedEnd;
 use crate::segment::scan::create_file;
 use crate::segment::tail::{SegmentMark, SegmentTail};
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::segment::{Segment, SegmentContext, SegmentIndexes};
 use crate::view::{CurrentView, LogEnd, LogView, SharedLog};
 use crate::writer::turn::CompactionTurns;
@@ -67,7 +67,7 @@ pub struct LogWriter {
     journal_use: JournalUse,
     /// How often the log has been truncated. Readers see the same count in their view.
     truncations: u64,
-    staging: Staging,
+    write_buffer: WriteBuffer,
     pub(crate) compaction_turns: CompactionTurns,
     /// Set by the first failed write or sync. Never cleared.
     poisoned: bool,
@@ -184,7 +184,7 @@ impl LogWriter {
         segments: Vec<Arc<Segment>>,
         active: ActiveSegment,
         checkpoint: Checkpoint,
-        stable: CommittedEnd,
+        committed: CommittedEnd,
         journal_use: JournalUse,
     ) -> Self {
         let durable_end = active.tail.chain.next_index;
@@ -192,8 +192,8 @@ impl LogWriter {
         let shared = Arc::new(SharedLog {
             context: Arc::clone(&context),
             view: CurrentView::new(view),
-            stable: Mutex::new(stable),
-            moving: Mutex::new(()),
+            committed: Mutex::new(committed),
+            truncation_lock: Mutex::new(()),
             frame_ends: Mutex::default(),
             expects_reads: true.into(),
             listener: OnceLock::new(),
@@ -212,7 +212,7 @@ impl LogWriter {
             durable_end,
             journal_use,
             truncations: 0,
-            staging: Staging::new(),
+            write_buffer: WriteBuffer::new(),
             compaction_turns: CompactionTurns::default(),
             poisoned: false,
         }
@@ -284,7 +284,7 @@ impl LogWriter {
     /// # Errors
     /// This or an earlier sync failed: the log is poisoned.
     pub fn sync(&mut self) -> Result<(), WriteError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         if self.durable_end == self.end_index() {
             return Ok(());
         }
@@ -314,7 +314,7 @@ impl LogWriter {
         self.poison_on_error(outcome)?;
         // A successful sync proves nothing after an earlier failure, because the kernel does not write the lost pages
         // again.
-        self.usable()?;
+        self.check_not_poisoned()?;
 
         // A truncation during the sync may have replaced synced entries by others.
         if pending.truncations == self.truncations {
@@ -328,7 +328,7 @@ impl LogWriter {
 
     /// Frees the write buffer. A log that a [`Storage`](crate::storage::Storage) owns has none: all its logs share one.
     pub fn release_buffers(&mut self) {
-        self.staging.release();
+        self.write_buffer.release();
     }
 
     /// Makes all entries durable and writes the clean-shutdown marker, so that the log can be reopened without
@@ -342,7 +342,7 @@ impl LogWriter {
         let summary = self.active.tail.summary();
         let last_segment = self.active_name();
         let outcome = self.finish_active(summary);
-        self.poison_unless_passing(outcome)?;
+        self.poison_unless_transient(outcome)?;
 
         let clean_end = Some(CleanEnd { last_segment, position_bytes: summary.log_bytes });
         let checkpoint = Checkpoint { durable_end: self.durable_end, clean_end, ..self.checkpoint };
@@ -362,13 +362,13 @@ impl LogWriter {
         }
     }
 
-    /// Swaps the writer's buffer with `staging`, so that one thread can share a single buffer among its logs.
-    pub(crate) fn swap_staging(&mut self, staging: &mut Staging) {
-        std::mem::swap(&mut self.staging, staging);
+    /// Swaps the writer's buffer with `write_buffer`, so that one thread can share a single buffer among its logs.
+    pub(crate) fn swap_write_buffer(&mut self, write_buffer: &mut WriteBuffer) {
+        std::mem::swap(&mut self.write_buffer, write_buffer);
     }
 
     /// Fails if the log is poisoned.
-    pub(crate) fn usable(&self) -> Result<(), WriteError> {
+    pub(crate) fn check_not_poisoned(&self) -> Result<(), WriteError> {
         if self.poisoned { Err(WriteError::Poisoned) } else { Ok(()) }
     }
 
@@ -382,9 +382,9 @@ impl LogWriter {
 
     /// Like [`LogWriter::poison_on_error`], but a full disk or a [`Shortage`](crate::environment::Shortage) does not
     /// poison the log. Use it only for operations that change nothing when they fail for those reasons.
-    pub(crate) fn poison_unless_passing<T>(&mut self, outcome: io::Result<T>) -> Result<T, WriteError> {
+    pub(crate) fn poison_unless_transient<T>(&mut self, outcome: io::Result<T>) -> Result<T, WriteError> {
         match outcome {
-            Err(error) if is_passing(&error) => Err(WriteError::of_harmless_step(self.context.dir.clone(), error)),
+            Err(error) if is_transient(&error) => Err(WriteError::of_harmless_step(self.context.dir.clone(), error)),
             outcome => self.poison_on_error(outcome),
         }
     }
@@ -392,7 +392,7 @@ impl LogWriter {
     /// Opens the log's directory. An operation calls this before its first change, and syncs the directory at its end.
     pub(crate) fn open_dir(&mut self) -> Result<Box<dyn Directory>, WriteError> {
         let outcome = self.context.environment.open_dir(&self.context.dir);
-        self.poison_unless_passing(outcome)
+        self.poison_unless_transient(outcome)
     }
 
     pub(crate) fn replace_checkpoint(&mut self, checkpoint: Checkpoint) -> Result<(), WriteError> {
@@ -401,7 +401,7 @@ impl LogWriter {
 
     fn store_checkpoint(&mut self, checkpoint: Checkpoint, key: Option<JournalKey>) -> Result<(), WriteError> {
         let outcome = checkpoint.write(self.context.environment.as_ref(), &self.context.dir, key);
-        self.poison_unless_passing(outcome)?;
+        self.poison_unless_transient(outcome)?;
         self.checkpoint = checkpoint;
         Ok(())
     }
@@ -447,7 +447,7 @@ impl LogWriter {
     /// # Errors
     /// The checkpoint could not be written: the log is poisoned.
     pub fn write_checkpoint(&mut self) -> Result<(), WriteError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         if self.checkpoint.durable_end == self.durable_end {
             return Ok(());
         }
@@ -479,11 +479,11 @@ impl LogWriter {
         pending: &PendingCheckpoint,
         outcome: io::Result<()>,
     ) -> Result<(), WriteError> {
-        self.poison_unless_passing(outcome)?;
+        self.poison_unless_transient(outcome)?;
         self.checkpoint = pending.checkpoint;
         let earlier = std::mem::replace(&mut self.journal_use.key, pending.key);
         assert!(earlier.is_none() || earlier == pending.key, "a checkpoint in the background voids no records");
-        self.usable()
+        self.check_not_poisoned()
     }
 }
 
@@ -511,7 +511,7 @@ impl LogWriter {
     /// The write-out or an earlier write or sync failed: the log is poisoned.
     pub(crate) fn finish_write_out(&mut self, outcome: io::Result<()>) -> Result<(), WriteError> {
         self.poison_on_error(outcome)?;
-        self.usable()
+        self.check_not_poisoned()
     }
 }
 
@@ -564,7 +564,7 @@ impl LogWriter {
     /// # Errors
     /// An earlier write or sync failed, so earlier entries may be missing.
     pub(crate) fn finish_journaled(&mut self, pending: &PendingSync) -> Result<(), WriteError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         self.journal_use.journaled_end = pending.end_index;
         Ok(())
     }

@@ -10,10 +10,10 @@ use tidelog_proto::ids::RaftIndex;
 use super::record::{Marker, Record, find_records};
 use super::salvage;
 use crate::checkpoint::{Checkpoint, JournalKey};
-use crate::environment::shortage::is_passing;
+use crate::environment::shortage::is_transient;
 use crate::environment::{Environment, OpenMode, StorageFile, open_if_there};
 use crate::identity::{LOG_ENDING, LogIdentity, SegmentName};
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::small_file::SmallFileError;
 
 /// This many logs are completed at the same time, so that their syncs overlap.
@@ -60,7 +60,7 @@ pub(super) fn read_records(environment: &dyn Environment, data_dir: &Path) -> io
         let content = read_file(environment, &data_dir.join(&name));
         // A shortage is recognized by its number, which a message would replace.
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
-        let content = content.map_err(|error| if is_passing(&error) { error } else { named(error) })?;
+        let content = content.map_err(|error| if is_transient(&error) { error } else { named(error) })?;
         for record in find_records(marker, content.into()) {
             records.entry(record.header.identity).or_default().push(record);
         }
@@ -132,9 +132,9 @@ fn write_records(environment: &dyn Environment, path: &Path, records: &[&Record]
         file.allocate(len_bytes..end_bytes)?;
     }
     // Bytes that the page cache shows are written too: after a failed sync, the disk may lack them.
-    let mut staging = Staging::new();
+    let mut write_buffer = WriteBuffer::new();
     for run in records.chunk_by(|before, after| before.end_bytes() == after.start_bytes()) {
-        staging.write(file.as_ref(), run[0].start_bytes(), run.iter().map(|record| record.frames.as_ref()))?;
+        write_buffer.write(file.as_ref(), run[0].start_bytes(), run.iter().map(|record| record.frames.as_ref()))?;
     }
     file.sync_data()
 }

@@ -45,7 +45,7 @@ impl LogWriter {
     /// # Errors
     /// See [`LogWriter::install_compaction`].
     pub fn install_compaction_part(&mut self, part: Compaction) -> Result<bool, WriteError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let Compaction { outputs, compacted_to, turn: _turn, .. } = part;
         let mut outputs = outputs.into_iter();
         while let Some(output) = outputs.next() {
@@ -106,7 +106,7 @@ impl LogWriter {
         let manifest = Manifest { sources: names, log_bytes: output.summary.log_bytes };
         let dir = self.open_dir()?;
         let outcome = manifest.write(&context);
-        self.poison_unless_passing(outcome)?;
+        self.poison_unless_transient(outcome)?;
         sources.iter().for_each(|source| source.retire());
         let outcome = apply(&context, &manifest, dir.as_ref());
         self.poison_on_error(outcome)?;
@@ -135,7 +135,7 @@ impl LogWriter {
     /// Returns the segments that may be compacted. Such a segment is sealed, committed and below the Raft start index,
     /// and its last entry is at least `lag_ms` old at `now_ms`.
     pub(super) fn segments_below_start(&self, now_ms: i64, lag_ms: i64) -> Vec<Arc<Segment>> {
-        let limit: RaftIndex = self.checkpoint.raft_start.min(self.shared.stable().index);
+        let limit: RaftIndex = self.checkpoint.raft_start.min(self.shared.committed().index);
         let newest_ms = now_ms.saturating_sub(lag_ms);
         let lies_below = |info: &SegmentInfo| {
             info.summary.is_some_and(|summary| summary.end_index <= limit && summary.last_append_time_ms <= newest_ms)

@@ -18,7 +18,7 @@ use crate::index::header::SegmentSummary;
 use crate::segment::builder::NewSegment;
 use crate::segment::committed_end::CommittedEnd;
 use crate::segment::cursor::FrameCursor;
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::segment::{Segment, SegmentContext};
 
 /// Bytes per read.
@@ -68,7 +68,7 @@ pub(super) struct Rewrite<'a> {
     now_ms: i64,
     table: &'a KeyTable,
     covered_to: Offset,
-    staging: Staging,
+    write_buffer: WriteBuffer,
     outputs: Vec<Output>,
     stats: CompactionStats,
     aborted: &'a Aborted,
@@ -81,7 +81,7 @@ impl<'a> Rewrite<'a> {
         let CompactionPlan { config, decode_limits, now_ms, aborted, .. } = plan;
         let decode_limits = *decode_limits;
         let now_ms = *now_ms;
-        let staging = Staging::new();
+        let write_buffer = WriteBuffer::new();
         let outputs = Vec::new();
         let stats = CompactionStats::default();
         Self {
@@ -90,7 +90,7 @@ impl<'a> Rewrite<'a> {
             now_ms,
             table,
             covered_to,
-            staging,
+            write_buffer,
             outputs,
             stats,
             aborted,
@@ -131,7 +131,7 @@ impl<'a> Rewrite<'a> {
             writing.segment.discard()?;
             return Ok(sources);
         }
-        let summary = writing.finish(&mut self.staging, tombstones_since_ms)?;
+        let summary = writing.finish(&mut self.write_buffer, tombstones_since_ms)?;
         self.stats.written_bytes += summary.log_bytes;
         self.outputs.push(Output { sources: segments[..sources].to_vec(), name: first.name, summary });
         Ok(sources)
@@ -179,12 +179,12 @@ impl<'a> Rewrite<'a> {
         let expire = segment.summary.is_some_and(|summary| self.tombstones_expire(&summary));
         let mut cursor = cursor(segment);
         while let Some(meta) = cursor.peek()? {
-            let (position_bytes, _) = cursor.place();
+            let (position_bytes, _) = cursor.position();
             let frame = cursor.take(&meta)?;
             self.stats.read_bytes += meta.frame_bytes;
             let unreadable = |error| CompactionError::Batch { position_bytes, base_offset: meta.base_offset, error };
             let kept = self.kept_of(&frame, expire).map_err(unreadable)?;
-            writing.add(&mut self.staging, frame, kept)?;
+            writing.add(&mut self.write_buffer, frame, kept)?;
             writing.check_space(self.free_bytes_min)?;
         }
         Ok(())
@@ -244,7 +244,7 @@ impl Writing {
         Ok(Self { segment: NewSegment::create(context, name, Density::Rising)?, dropped: None, checked_bytes: 0 })
     }
 
-    fn add(&mut self, staging: &mut Staging, frame: Frame, kept: Retained) -> Result<(), CompactionError> {
+    fn add(&mut self, write_buffer: &mut WriteBuffer, frame: Frame, kept: Retained) -> Result<(), CompactionError> {
         let frame = match kept {
             Retained::All => frame,
             Retained::Some(batch) => Frame::data(self.segment.context.seed, frame.stamp(), batch),
@@ -254,7 +254,7 @@ impl Writing {
             }
         };
         self.dropped = None;
-        Ok(self.segment.write(staging, &frame)?)
+        Ok(self.segment.write(write_buffer, &frame)?)
     }
 
     fn check_space(&mut self, free_bytes_min: u64) -> Result<(), CompactionError> {
@@ -274,7 +274,7 @@ impl Writing {
     /// preserve the end offset.
     fn finish(
         mut self,
-        staging: &mut Staging,
+        write_buffer: &mut WriteBuffer,
         tombstones_since_ms: Option<i64>,
     ) -> Result<SegmentSummary, CompactionError> {
         if let Some(last) = self.dropped.take() {
@@ -282,7 +282,7 @@ impl Writing {
                 Some(batch) => Frame::data(self.segment.context.seed, last.stamp(), emptied(&batch)),
                 None => last,
             };
-            self.segment.write(staging, &keeps_place)?;
+            self.segment.write(write_buffer, &keeps_place)?;
         }
         Ok(self.segment.finish(tombstones_since_ms)?)
     }

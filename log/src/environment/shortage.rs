@@ -30,6 +30,6 @@ impl Shortage {
 }
 
 /// Returns whether `error` is a full disk or a [`Shortage`].
-pub(crate) fn is_passing(error: &io::Error) -> bool {
+pub(crate) fn is_transient(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StorageFull || Shortage::of(error).is_some()
 }

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use crc32fast::Hasher;
 use parking_lot::RwLock;
 
-use crate::environment::shortage::is_passing;
+use crate::environment::shortage::is_transient;
 use crate::environment::{Environment, Mapping, OpenMode, StorageFile, open_if_there, remove_if_there};
 use crate::identity::{LogIdentity, SegmentName};
 use crate::index::file::IndexFile;
@@ -230,7 +230,7 @@ impl<E: IndexEntry> SparseIndex<E> {
             return Ok(());
         }
         match self.write_all_pending() {
-            Err(error) if is_passing(&error) => Ok(()),
+            Err(error) if is_transient(&error) => Ok(()),
             outcome => outcome,
         }
     }

@@ -72,10 +72,10 @@ fn truncated(machine: &SimulatedEnvironment) -> (Log, Arc<LogView>) {
 fn readers_keep_the_index_of_a_truncated_sealed_segment() {
     let machine = SimulatedEnvironment::new(3);
     let (log, old) = truncated(&machine);
-    let stable = log.reader.shared.stable();
+    let committed = log.reader.shared.committed();
     log.writer.close().unwrap();
     // Truncated entries read as zeros.
-    assert!(cursor_at_index(&old, stable, 0, RaftIndex::new(700)).is_err());
+    assert!(cursor_at_index(&old, committed, 0, RaftIndex::new(700)).is_err());
     let old_indexes = old.segments[0].indexes().unwrap();
     let last = old_indexes.offsets.last().unwrap().expect("it had entries");
     assert!(last.relative_index > 990, "{last:?}");
@@ -88,7 +88,7 @@ fn readers_do_not_rebuild_the_index_of_a_truncated_sealed_segment() {
     let machine = SimulatedEnvironment::new(5);
     let (mut log, old) = truncated(&machine);
     append(&mut log, 10..1000);
-    old.segments[0].doubt_indexes();
+    old.segments[0].invalidate_indexes();
     let _ = old.segments[0].indexes();
     append(&mut log, 1000..1010);
     log.writer.roll().unwrap();
@@ -106,14 +106,14 @@ fn read_is_restarted_after_a_concurrent_truncation() {
     append(&mut log, 0..100);
     let Log { writer, reader, .. } = log;
     let (writer, is_first) = (std::cell::RefCell::new(writer), std::cell::Cell::new(true));
-    let found = reader.with_view(|view, stable| {
+    let found = reader.with_view(|view, committed| {
         if is_first.take() {
             let mut writer = writer.borrow_mut();
             writer.truncate_suffix(RaftIndex::new(10)).unwrap();
             let frames: Vec<_> = (10..100).map(|index| long_no_op(index, 4000)).collect();
             writer.append(&frames).unwrap();
         }
-        let mut cursor = cursor_at_index(view, stable, 0, RaftIndex::new(50))?.unwrap();
+        let mut cursor = cursor_at_index(view, committed, 0, RaftIndex::new(50))?.unwrap();
         Ok(cursor.peek()?.map(|meta| meta.stamp.index))
     });
     assert_eq!(found.unwrap(), Some(RaftIndex::new(50)));

@@ -23,12 +23,12 @@ const HEADERS_BYTES: u64 = (FRAME_HEADER_BYTES + BATCH_HEADER_BYTES) as u64;
 pub struct ReadPlace {
     offset: Offset,
     /// The cached position of the next frame. `None` if the next read has to look up the offset.
-    frame: Option<FramePlace>,
+    frame: Option<FramePosition>,
 }
 
 /// The cached byte position at which a frame starts.
 #[derive(Clone, Debug)]
-struct FramePlace {
+struct FramePosition {
     /// The segment that holds the frame. The reference is weak, so that it keeps no file open. It still reserves the
     /// segment's memory address, so segments can safely be compared by pointer.
     segment: Weak<Segment>,
@@ -58,9 +58,9 @@ impl ReadPlace {
 
     /// Creates a reader position from a cursor in segment number `number`.
     pub(super) fn of_cursor(cursor: &FrameCursor<'_>, view: &LogView, number: usize) -> Self {
-        let (position_bytes, chain) = cursor.place();
+        let (position_bytes, chain) = cursor.position();
         let segment = Arc::downgrade(&view.segments[number]);
-        let frame = FramePlace { segment, position_bytes, chain, truncations: view.truncations };
+        let frame = FramePosition { segment, position_bytes, chain, truncations: view.truncations };
         Self { offset: chain.next_offset, frame: Some(frame) }
     }
 
@@ -69,20 +69,20 @@ impl ReadPlace {
     pub(super) fn cursor<'a>(
         &self,
         view: &'a LogView,
-        stable: CommittedEnd,
+        committed: CommittedEnd,
         number: usize,
         offset: Offset,
     ) -> Option<FrameCursor<'a>> {
         let frame = self.frame.as_ref().filter(|frame| offset == self.offset && frame.is_in(view, number))?;
         let start = (frame.position_bytes, frame.chain);
-        Some(FrameCursor::new(&view.segments[number], stable, view.segment_bytes(number), start, SEEK_BYTES))
+        Some(FrameCursor::new(&view.segments[number], committed, view.segment_bytes(number), start, SEEK_BYTES))
     }
 
     /// Returns whether everything that a read of `max_bytes` needs is known to be in memory.
-    pub(super) fn is_in_memory(&self, view: &LogView, stable: CommittedEnd, max_bytes: u64) -> bool {
+    pub(super) fn is_in_memory(&self, view: &LogView, committed: CommittedEnd, max_bytes: u64) -> bool {
         let number = view.segment_of_offset(self.offset);
-        let Some(mut cursor) = self.cursor(view, stable, number, self.offset) else { return false };
-        let (position_bytes, _) = cursor.place();
+        let Some(mut cursor) = self.cursor(view, committed, number, self.offset) else { return false };
+        let (position_bytes, _) = cursor.position();
         let end_bytes = view.segment_bytes(number);
 
         // Only this segment's file is checked, so a read that would continue into the next segment counts as not in
@@ -102,7 +102,7 @@ impl ReadPlace {
     }
 }
 
-impl FramePlace {
+impl FramePosition {
     /// Returns whether this cached position belongs to segment number `number` of `view` and is still valid.
     fn is_in(&self, view: &LogView, number: usize) -> bool {
         let is_segment = |segment: &Arc<Segment>| ptr::eq(self.segment.as_ptr(), Arc::as_ptr(segment));

@@ -19,7 +19,7 @@ use crate::view::{LogView, SharedLog};
 pub struct LogSource {
     shared: Arc<SharedLog>,
     view: Arc<LogView>,
-    stable: CommittedEnd,
+    committed: CommittedEnd,
     /// The number of the segment to read next. `place` is the position within it, or `None` until its first frame has
     /// been located.
     number: usize,
@@ -47,16 +47,16 @@ impl LogReader {
     pub fn source(&self, wanted: Range<RaftIndex>) -> LogSource {
         // Load the committed end before the view. Committed entries are never truncated, so an older committed end is
         // still valid for a newer view.
-        let stable = self.shared.stable();
+        let committed = self.shared.committed();
         let view = self.shared.view.load();
         let number = view.segment_of_index(wanted.start);
         LogSource {
             shared: Arc::clone(&self.shared),
             view,
-            stable,
+            committed,
             number,
             place: None,
-            wanted: wanted.start..wanted.end.min(stable.index),
+            wanted: wanted.start..wanted.end.min(committed.index),
         }
     }
 }
@@ -79,9 +79,9 @@ impl LogSource {
             let cursor = match self.place.take() {
                 Some(place) => {
                     let end_bytes = self.view.segment_bytes(self.number);
-                    Some(FrameCursor::new(segment, self.stable, end_bytes, place, max_bytes))
+                    Some(FrameCursor::new(segment, self.committed, end_bytes, place, max_bytes))
                 }
-                None => cursor_at_index(&self.view, self.stable, self.number, self.wanted.start)?,
+                None => cursor_at_index(&self.view, self.committed, self.number, self.wanted.start)?,
             };
             let Some(mut cursor) = cursor else { break };
             cursor.step(max_bytes);
@@ -90,7 +90,7 @@ impl LogSource {
             let is_full = read_segment_entries(&mut cursor, self.wanted.end, max_bytes, &mut read_bytes, &mut frames)?;
             // Report where the segment ends, so that the importing replica ends its own segment at the same entry.
             let ends_segment = !is_full || cursor.peek()?.is_none();
-            self.place = (!ends_segment).then(|| cursor.place());
+            self.place = (!ends_segment).then(|| cursor.position());
             self.number += usize::from(ends_segment);
             let Some(last) = frames.last() else { if is_full { break } else { continue } };
             self.wanted.start = last.stamp().index.next();

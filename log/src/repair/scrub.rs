@@ -134,10 +134,10 @@ impl Scrubber {
     fn next_segment(&mut self) -> Option<Current> {
         // Load the committed end before the view. Committed entries are never truncated, so an older committed end is
         // still valid for a newer view.
-        let stable = self.shared.stable();
+        let committed = self.shared.committed();
         let view = self.shared.view.load();
         let segment = view.segments.get(view.segments.partition_point(|done| done.base_index() < self.next_index))?;
-        let summary = segment.summary.filter(|summary| stable.covers(segment, summary.log_bytes))?;
+        let summary = segment.summary.filter(|summary| committed.covers(segment, summary.log_bytes))?;
         self.next_index = segment.base_index().next();
         Some(Current { segment: Arc::clone(segment), summary, walk: None })
     }
@@ -205,19 +205,19 @@ impl Current {
     }
 
     /// Returns the current byte position, and the index and offset expected there.
-    fn place(&self) -> (u64, FrameChain) {
+    fn position(&self) -> (u64, FrameChain) {
         self.walk.as_ref().map_or_else(|| self.start(), |walk| (walk.tail().position_bytes, walk.tail().chain))
     }
 
     fn damage(&self, fault: Fault) -> Box<Damage> {
         // A wrong checksum over the whole segment does not locate the damage, so report it at the segment's start.
         let is_everywhere = matches!(fault, Fault::SealedChecksum { .. });
-        let (position_bytes, chain) = if is_everywhere { self.start() } else { self.place() };
+        let (position_bytes, chain) = if is_everywhere { self.start() } else { self.position() };
         Damage::at(self.segment.log_path(), position_bytes, &chain, fault)
     }
 
     fn unreadable(&self, error: io::Error) -> ScrubError {
-        let (position_bytes, FrameChain { next_index: index, next_offset: offset, .. }) = self.place();
+        let (position_bytes, FrameChain { next_index: index, next_offset: offset, .. }) = self.position();
         ScrubError { path: self.segment.log_path(), position_bytes, index, offset, error }
     }
 }

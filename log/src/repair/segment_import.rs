@@ -16,7 +16,7 @@ use crate::repair::log_export::LogPart;
 use crate::segment::SegmentContext;
 use crate::segment::builder::NewSegment;
 use crate::segment::takeover::Takeover;
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::writer::LogWriter;
 use crate::writer::turn::CompactionTurn;
 
@@ -29,7 +29,7 @@ pub struct SegmentImport {
     writing: Option<NewSegment>,
     /// Where the entries imported so far end.
     end: FrameChain,
-    staging: Staging,
+    write_buffer: WriteBuffer,
     turn: CompactionTurn,
 }
 
@@ -46,7 +46,7 @@ impl LogWriter {
     /// # Errors
     /// The log is being compacted, or a file could not be removed.
     pub fn begin_import(&mut self, log_start_offset: Offset) -> Result<SegmentImport, RepairError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let turn = self.compaction_turns.start().ok_or(RepairError::Compacting)?;
         Takeover::forget(&self.context).map_err(RepairError::Io)?;
         Ok(SegmentImport {
@@ -55,7 +55,7 @@ impl LogWriter {
             segments: Vec::new(),
             writing: None,
             end: FrameChain::starting_at(Offset::ZERO, RaftIndex::ZERO),
-            staging: Staging::new(),
+            write_buffer: WriteBuffer::new(),
             turn,
         })
     }
@@ -100,7 +100,7 @@ impl SegmentImport {
                 }
             };
             writing.chain().check(&meta, writing.density()).map_err(|_| other())?;
-            writing.write(&mut self.staging, frame)?;
+            writing.write(&mut self.write_buffer, frame)?;
             self.end = *writing.chain();
             self.writing = Some(writing);
         }

@@ -12,7 +12,7 @@ use crate::index::header::SegmentSummary;
 use crate::index::sparse::SparseIndex;
 use crate::segment::scan::ScanError;
 use crate::segment::tail::SegmentTail;
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::segment::{SegmentContext, SegmentIndexes};
 
 /// The extension that a segment's offset index has until the segment is installed.
@@ -76,11 +76,11 @@ impl NewSegment {
         self.density
     }
 
-    pub(crate) fn write(&mut self, staging: &mut Staging, frame: &Frame) -> Result<(), ScanError> {
+    pub(crate) fn write(&mut self, write_buffer: &mut WriteBuffer, frame: &Frame) -> Result<(), ScanError> {
         let meta = FrameMeta::of_frame(frame);
         let header = frame.header().encode();
         let pieces = [header.as_slice(), frame.body().as_ref()];
-        let written = staging.write(self.file.as_ref(), self.tail.position_bytes, pieces.into_iter());
+        let written = write_buffer.write(self.file.as_ref(), self.tail.position_bytes, pieces.into_iter());
         written.map_err(|error| self.io_error(error))?;
         if let Some(due) = self.tail.due_entries(&meta, self.context.index_interval_bytes) {
             self.indexes.push(due).map_err(|error| self.io_error(error))?;

@@ -23,7 +23,7 @@ const SLICE_BYTES: u64 = 1024 * 1024;
 /// A position between two frames of a segment.
 pub(crate) struct FrameCursor<'a> {
     segment: &'a Segment,
-    stable: CommittedEnd,
+    committed: CommittedEnd,
     /// The end position of the last frame that this reader can see.
     end_bytes: u64,
     position_bytes: u64,
@@ -42,14 +42,14 @@ pub(crate) struct FrameCursor<'a> {
 impl<'a> FrameCursor<'a> {
     pub(crate) fn new(
         segment: &'a Segment,
-        stable: CommittedEnd,
+        committed: CommittedEnd,
         end_bytes: u64,
         (position_bytes, chain): (u64, FrameChain),
         step_bytes: u64,
     ) -> Self {
         Self {
             segment,
-            stable,
+            committed,
             end_bytes,
             position_bytes,
             chain,
@@ -75,7 +75,7 @@ impl<'a> FrameCursor<'a> {
     }
 
     /// Returns the byte position of the next frame, and the index and offset expected there.
-    pub(crate) fn place(&self) -> (u64, FrameChain) {
+    pub(crate) fn position(&self) -> (u64, FrameChain) {
         (self.position_bytes, self.chain)
     }
 
@@ -206,17 +206,17 @@ impl<'a> FrameCursor<'a> {
     fn take_chunk(&mut self, needed: u64) -> Result<(), ScanError> {
         let start = self.position_bytes;
         let least = self.end_bytes.min(start.saturating_add(needed));
-        let is_stable = self.stable.covers(self.segment, least);
-        let step_bytes = if is_stable { self.step_bytes.max(SLICE_BYTES) } else { self.step_bytes };
+        let is_committed = self.committed.covers(self.segment, least);
+        let step_bytes = if is_committed { self.step_bytes.max(SLICE_BYTES) } else { self.step_bytes };
         let mut end = self.end_bytes.min(start.saturating_add(needed.max(step_bytes)));
-        if is_stable && !self.stable.covers(self.segment, end) {
-            end = self.stable.position_bytes;
+        if is_committed && !self.committed.covers(self.segment, end) {
+            end = self.committed.position_bytes;
         }
 
-        let chunk = if is_stable { self.segment.slice(start..end) } else { self.segment.copy(start..end) };
+        let chunk = if is_committed { self.segment.slice(start..end) } else { self.segment.copy(start..end) };
         self.chunk = chunk.map_err(|error| match self.segment.summary {
             // A committed, sealed segment is never truncated, so a file that ends early is damaged.
-            Some(summary) if is_stable && error.kind() == io::ErrorKind::UnexpectedEof => {
+            Some(summary) if is_committed && error.kind() == io::ErrorKind::UnexpectedEof => {
                 self.damaged(Fault::EndsEarly { durable: RaftIndex::new(summary.end_index.get().saturating_sub(1)) })
             }
             _ => ScanError::io(self.segment.log_path(), error),
@@ -226,7 +226,7 @@ impl<'a> FrameCursor<'a> {
     }
 
     pub(crate) fn damaged(&self, fault: Fault) -> ScanError {
-        self.segment.doubt_mapping();
+        self.segment.discard_mapping();
         ScanError::Damaged(Damage::at(self.segment.log_path(), self.position_bytes, &self.chain, fault))
     }
 }

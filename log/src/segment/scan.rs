@@ -9,7 +9,7 @@ use tidelog_proto::segment_header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 
 use crate::continuity::{Density, FrameChain, FrameMeta};
 use crate::damage::{Damage, Fault};
-use crate::environment::shortage::is_passing;
+use crate::environment::shortage::is_transient;
 use crate::environment::{OpenMode, StorageFile};
 use crate::identity::{LOG_ENDING, SegmentName};
 use crate::index::header::SegmentSummary;
@@ -66,7 +66,7 @@ pub(crate) fn scan_frames(
         if rest.is_empty() {
             return Ok(Scanned { tail, stop: None });
         }
-        let meta = match sound_frame(context, rest, &tail.chain, density) {
+        let meta = match intact_frame(context, rest, &tail.chain, density) {
             Ok(meta) => meta,
             Err(fault) => return Ok(Scanned { tail, stop: Some(fault) }),
         };
@@ -82,7 +82,7 @@ pub(crate) fn scan_frames(
 }
 
 /// Parses and verifies the frame at the start of `bytes`.
-pub(crate) fn sound_frame(
+pub(crate) fn intact_frame(
     context: &SegmentContext,
     bytes: &[u8],
     chain: &FrameChain,
@@ -174,7 +174,7 @@ pub(crate) fn keep_indexes(
 ) -> io::Result<()> {
     let outcome = indexes.create_files(context, name).and_then(|()| indexes.close(context.identity, name, summary));
     match outcome {
-        Err(error) if is_passing(&error) => Ok(()),
+        Err(error) if is_transient(&error) => Ok(()),
         outcome => outcome,
     }
 }

@@ -24,11 +24,11 @@ const DIRECT_BYTES_MIN: usize = 64 * 1024;
 /// in the buffer as in the file, which makes the kernel's copy into the page cache fastest. The whole pages of a large
 /// piece bypass the buffer; only its partial pages at both ends are buffered.
 #[derive(Debug)]
-pub(crate) struct Staging {
+pub(crate) struct WriteBuffer {
     buffer: Vec<u8>,
 }
 
-impl Staging {
+impl WriteBuffer {
     /// Creates an empty buffer. It allocates no memory until the first write, because most partitions are idle.
     pub(crate) fn new() -> Self {
         Self { buffer: Vec::new() }
@@ -138,7 +138,7 @@ mod tests {
                 pieces.push(piece);
                 rest = others;
             }
-            let end_bytes = Staging::new().write(file.as_ref(), *position_bytes, pieces.into_iter()).unwrap();
+            let end_bytes = WriteBuffer::new().write(file.as_ref(), *position_bytes, pieces.into_iter()).unwrap();
             let written: usize = LENS.iter().sum();
             assert_eq!(end_bytes, position_bytes + written as u64);
             assert_eq!(file.len_bytes().unwrap(), end_bytes);

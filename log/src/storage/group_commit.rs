@@ -6,15 +6,15 @@
 //! A *round* is one group commit: the logs that are synced together. A *turn* is one log's share of the queued
 //! requests. A *late sync* syncs a segment whose newest entries are so far durable only in the append journal.
 
-mod away;
 mod generations;
+mod lent_logs;
 mod parallel;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use self::away::Away;
 use self::generations::Generations;
+use self::lent_logs::LentLogs;
 use super::config::StorageConfig;
 use super::owned_log::OwnedLog;
 use super::sync_job::{Lane, LogSync, OVERLAPPING_MAX, ReadyJobs, SYNCFS_BYTES_MIN, SmallSync, SyncJob, SyncRound};
@@ -22,7 +22,7 @@ use super::work::{Effects, LogKey, ReadyCompletion, Work};
 use crate::append_journal::SegmentRange;
 use crate::environment::{Environment, map_together};
 use crate::identity::LogIdentity;
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::writer::{LogWriter, WriteError};
 
 /// Once a group commit has this many bytes, it is synced as soon as the disk is idle, without waiting for more appends.
@@ -86,11 +86,11 @@ pub(super) struct GroupCommit {
     /// Requests that had to wait for their log's I/O and can run now.
     unparked: VecDeque<(LogKey, Work)>,
     /// The logs that the housekeeper has at the moment. They are not in `logs`.
-    away: Away,
+    lent: LentLogs,
     /// A write buffer for each writing thread. All logs share them, so that idle logs need no buffer of their own.
-    buffers: Vec<Staging>,
+    buffers: Vec<WriteBuffer>,
     /// The completion callbacks of finished requests, in the order in which they must run.
-    due: Vec<ReadyCompletion>,
+    completions: Vec<ReadyCompletion>,
     effects: Effects,
     /// Logs that could not be closed.
     failures: Vec<(LogIdentity, WriteError)>,
@@ -116,9 +116,9 @@ impl GroupCommit {
             rounds_since_checkpoint: 0,
             write_outs: VecDeque::new(),
             unparked: VecDeque::new(),
-            away: Away::default(),
+            lent: LentLogs::default(),
             buffers: parallel::write_buffers(processors),
-            due: Vec::new(),
+            completions: Vec::new(),
             effects: Effects::default(),
             failures: Vec::new(),
         }
@@ -127,16 +127,16 @@ impl GroupCommit {
     /// Adds a log.
     pub(super) fn add(&mut self, key: LogKey, writer: LogWriter) {
         self.logs.insert(key, OwnedLog::new(writer, self.config.write_out_bytes));
-        self.settle(key);
+        self.reschedule(key);
     }
 
     /// Returns the completions that are ready. The caller must run them before it executes more requests of their logs.
-    pub(super) fn take_due(&mut self) -> Vec<ReadyCompletion> {
-        std::mem::take(&mut self.due)
+    pub(super) fn take_completions(&mut self) -> Vec<ReadyCompletion> {
+        std::mem::take(&mut self.completions)
     }
 
-    pub(super) fn has_due(&self) -> bool {
-        !self.due.is_empty()
+    pub(super) fn has_completions(&self) -> bool {
+        !self.completions.is_empty()
     }
 
     /// Returns what the request queues need to know: which logs are ready for more requests, were poisoned, or were
@@ -174,15 +174,15 @@ impl GroupCommit {
             return;
         }
         if log.needs_housekeeping(&work) {
-            return self.send_away(key, work);
+            return self.lend_to_housekeeper(key, work);
         }
 
         let bytes = work.frame_bytes();
         if let Work::Appends(appends) = work {
-            log.append(appends, &mut self.buffers[0], &mut self.due);
+            log.append(appends, &mut self.buffers[0], &mut self.completions);
             self.end_turn(key, bytes, now);
         } else {
-            let log = self.take_log(key).execute(work, &mut self.buffers[0], &mut self.due);
+            let log = self.take_log(key).execute(work, &mut self.buffers[0], &mut self.completions);
             assert!(log.is_none(), "the only other work without a sync abandons the log");
             self.note_removed(key);
         }
@@ -192,7 +192,7 @@ impl GroupCommit {
     fn end_turn(&mut self, key: LogKey, bytes: u64, now: Duration) {
         let Some(log) = self.logs.get_mut(&key) else { return };
         self.written_bytes += bytes;
-        self.away.count_turn();
+        self.lent.count_turn();
         if log.wants_sync() {
             log.round_bytes += bytes;
             self.round_bytes += bytes;
@@ -211,7 +211,7 @@ impl GroupCommit {
         }
 
         self.effects.turns_ended.push(key);
-        self.settle(key);
+        self.reschedule(key);
     }
 
     /// Adds a log to the next group commit, which must not contain the log yet.
@@ -286,7 +286,7 @@ impl GroupCommit {
     /// short.
     fn prepare_write_out(&mut self, ready: &mut Option<SyncJob>) {
         while ready.is_none()
-            && let Some(key) = self.write_outs.pop_front_if(|key| !self.away.contains(*key))
+            && let Some(key) = self.write_outs.pop_front_if(|key| !self.lent.contains(*key))
         {
             let Some(log) = self.logs.get_mut(&key) else { continue };
             if log.may_join(Lane::Segments)
@@ -297,7 +297,7 @@ impl GroupCommit {
             } else {
                 // The log needs no write-out any more, because a finished or running sync covers its data.
                 log.in_write_outs = false;
-                self.settle(key);
+                self.reschedule(key);
             }
         }
     }
@@ -315,14 +315,14 @@ impl GroupCommit {
         while room_bytes > 0
             && self.round.len() < logs_max
             && let Some((key, _)) =
-                self.changed.pop_front_if(|(key, since)| *since + interval <= now && !self.away.contains(*key))
+                self.changed.pop_front_if(|(key, since)| *since + interval <= now && !self.lent.contains(*key))
         {
             let Some(log) = self.logs.get_mut(&key) else { continue };
             if !std::mem::replace(&mut log.in_checkpoints, true) {
                 self.checkpoints.push_back(key);
             }
 
-            log.changed = log.is_volatile();
+            log.changed = log.has_uncovered_entries();
             if log.changed {
                 // The log has unsynced appends, but none of them asked for a sync, so add it to a group commit here.
                 // This checkpoint records only what is durable already; the next one, an interval later, covers the
@@ -343,7 +343,7 @@ impl GroupCommit {
     /// Starts a checkpoint for the log that has waited longest for one, unless checkpoints are pausing.
     fn begin_checkpoint(&mut self, now: Duration) -> Option<SyncJob> {
         while now >= self.checkpoints_at
-            && let Some(key) = self.checkpoints.pop_front_if(|key| !self.away.contains(*key))
+            && let Some(key) = self.checkpoints.pop_front_if(|key| !self.lent.contains(*key))
         {
             let Some(log) = self.logs.get_mut(&key) else { continue };
             log.in_checkpoints = false;
@@ -363,30 +363,30 @@ impl GroupCommit {
             SyncJob::Round(round) => self.finish_round(round, now),
             SyncJob::Checkpoint { key, pending, outcome } => {
                 let log = self.logs.get_mut(&key).expect("a log is not closed during its checkpoint");
-                let is_done = log.finish_checkpoint(&pending, outcome, &mut self.due);
+                let is_done = log.finish_checkpoint(&pending, outcome, &mut self.completions);
                 if !is_done && !log.changed {
                     log.changed = true;
                     self.changed.push_back((key, now));
                 }
-                self.settle(key);
+                self.reschedule(key);
             }
             SyncJob::WriteOut { key, outcome, .. } => {
                 let log = self.logs.get_mut(&key).expect("a log is not closed during its write-out");
-                log.finish_write_out(outcome, &mut self.due);
+                log.finish_write_out(outcome, &mut self.completions);
                 log.in_write_outs = log.wants_write_out();
                 match (log.in_write_outs, log.is_parked()) {
                     (true, true) => self.write_outs.push_front(key),
                     (true, false) => self.write_outs.push_back(key),
                     (false, _) => {}
                 }
-                self.settle(key);
+                self.reschedule(key);
             }
         }
     }
 
     /// Reacts to a change in a log's state. If the log is poisoned, reports that to the request queues. If a request
     /// or sync was waiting for the log's I/O, schedules it.
-    fn settle(&mut self, key: LogKey) {
+    fn reschedule(&mut self, key: LogKey) {
         let held_back_bytes_max = self.held_back_bytes_max();
         let Some(log) = self.logs.get_mut(&key) else { return };
         self.generations.release(key, |last| log.is_independent_of(last.key, last.end_index));
@@ -412,7 +412,7 @@ impl GroupCommit {
 
     /// Returns whether nothing is in flight and nothing is left to do.
     pub(super) fn is_idle(&self) -> bool {
-        self.jobs == 0 && self.round.is_empty() && self.unparked.is_empty() && self.away.is_empty()
+        self.jobs == 0 && self.round.is_empty() && self.unparked.is_empty() && self.lent.is_empty()
     }
 
     /// Closes some of the remaining logs. Returns `false` if none is left. No disk job may be in flight.
@@ -447,7 +447,7 @@ impl GroupCommit {
     fn join_late_syncs(&mut self, now: Duration) {
         let mut joined = 0;
         while joined < LOGS_PER_ROUND
-            && let Some(key) = self.generations.take_late(now, |key| self.away.contains(key))
+            && let Some(key) = self.generations.take_late(now, |key| self.lent.contains(key))
         {
             // A poisoned log keeps its records until it is closed.
             let Some(log) = self.logs.get_mut(&key).filter(|log| !log.is_poisoned()) else { continue };
@@ -463,12 +463,12 @@ impl GroupCommit {
     /// must stay listed, because a checkpoint is the next job of that lane.
     fn prepare_sync(&mut self, key: LogKey, ready: &mut ReadyJobs, now: Duration) -> bool {
         let Some(log) = self.logs.get_mut(&key) else {
-            self.away.note_missed_round(key);
+            self.lent.note_missed_round(key);
             return true;
         };
 
-        let is_tiny = |bytes| bytes <= self.journal_lane_bytes_max && self.generations.has_room(bytes);
-        let lane = if log.journal_bytes().is_some_and(is_tiny) { Lane::Journal } else { Lane::Segments };
+        let fits_journal = |bytes| bytes <= self.journal_lane_bytes_max && self.generations.has_room(bytes);
+        let lane = if log.journal_bytes().is_some_and(fits_journal) { Lane::Journal } else { Lane::Segments };
         if !log.may_join(lane) {
             log.is_deferred = true;
             return true;
@@ -534,8 +534,8 @@ impl GroupCommit {
         for (key, pending) in round.journaled {
             let log = self.logs.get_mut(&key).expect("a log is not closed during its sync");
             log.leave(round.lane);
-            log.finish_journaled(&pending, &mut self.due);
-            self.settle(key);
+            log.finish_journaled(&pending, &mut self.completions);
+            self.reschedule(key);
         }
 
         for LogSync { key, pending, outcome } in round.done {
@@ -546,8 +546,8 @@ impl GroupCommit {
                 self.changed.push_back((key, now));
             }
             log.leave(round.lane);
-            log.finish_sync(&pending, outcome, &mut self.due);
-            self.settle(key);
+            log.finish_sync(&pending, outcome, &mut self.completions);
+            self.reschedule(key);
         }
 
         if round.has_filesystem_failed {
@@ -557,13 +557,13 @@ impl GroupCommit {
 
     /// Poisons every log: a `syncfs` failure may affect any file or directory, and is reported only once.
     fn poison_all(&mut self) {
-        self.away.poison_all();
+        self.lent.poison_all();
         let keys: Vec<LogKey> = self.logs.keys().copied().collect();
         for key in keys {
             if let Some(log) = self.logs.get_mut(&key) {
-                log.poison(&mut self.due);
+                log.poison(&mut self.completions);
             }
-            self.settle(key);
+            self.reschedule(key);
         }
     }
 }

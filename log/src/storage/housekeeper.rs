@@ -17,7 +17,7 @@ use super::storage_task::TaskParts;
 use super::sync_job::OVERLAPPING_MAX;
 use super::work::{LogKey, ReadyCompletion, Work};
 use crate::environment::{DiskWork, Step, Task};
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 
 /// More jobs than this at once are a wave, whose last jobs may wait for long.
 const CALM_JOBS_MAX: usize = 8;
@@ -36,7 +36,7 @@ pub(super) struct FinishedHousekeeping {
     pub(super) log: Option<OwnedLog>,
     /// The size of the appended frames.
     pub(super) bytes: u64,
-    pub(super) due: Vec<ReadyCompletion>,
+    pub(super) completions: Vec<ReadyCompletion>,
 }
 
 /// The jobs that have started, and have not given their logs back.
@@ -77,9 +77,9 @@ impl Housekeeping {
     fn run(self) -> FinishedHousekeeping {
         let Self { key, log, work } = self;
         let bytes = work.frame_bytes();
-        let mut due = Vec::new();
-        let log = log.execute(work, &mut Staging::new(), &mut due);
-        FinishedHousekeeping { key, log, bytes, due }
+        let mut completions = Vec::new();
+        let log = log.execute(work, &mut WriteBuffer::new(), &mut completions);
+        FinishedHousekeeping { key, log, bytes, completions }
     }
 }
 

@@ -12,7 +12,7 @@ use super::work::{ReadyCompletion, Work};
 use crate::append_journal::SegmentRange;
 use crate::checkpoint::JournalKey;
 use crate::identity::LogIdentity;
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::writer::{AppendError, Appended, LogWriter, PendingCheckpoint, PendingSync, PendingWriteOut, WriteError};
 
 /// A log's writer, with the state of its unfinished requests and disk jobs.
@@ -106,7 +106,7 @@ impl OwnedLog {
     }
 
     /// Returns whether the log has unsynced entries that no planned or running sync covers.
-    pub(super) fn is_volatile(&self) -> bool {
+    pub(super) fn has_uncovered_entries(&self) -> bool {
         let is_covered = self.in_round || (self.jobs > self.checkpoint_jobs && !self.in_write_outs);
         self.is_dirty() && !self.is_poisoned() && self.waiters.is_empty() && !is_covered
     }
@@ -143,9 +143,9 @@ impl OwnedLog {
             Work::Abandon(_) => is_alone,
             Work::Exclusive(_) | Work::Close(_) => is_alone && is_written_out,
             Work::Appends(appends) => {
-                let is_near = is_written_out || self.writer.unflushed_bytes() < held_back_bytes_max;
+                let has_small_backlog = is_written_out || self.writer.unflushed_bytes() < held_back_bytes_max;
                 let frames = appends.iter().flat_map(|append| &append.frames);
-                (self.jobs == 0 && is_written_out) || (is_near && self.writer.fits_active_segment(frames))
+                (self.jobs == 0 && is_written_out) || (has_small_backlog && self.writer.fits_active_segment(frames))
             }
         }
     }
@@ -164,16 +164,21 @@ impl OwnedLog {
     }
 
     /// Executes work of any kind. Returns the log, unless the work has ended it.
-    pub(super) fn execute(mut self, work: Work, staging: &mut Staging, due: &mut Vec<ReadyCompletion>) -> Option<Self> {
+    pub(super) fn execute(
+        mut self,
+        work: Work,
+        write_buffer: &mut WriteBuffer,
+        completions: &mut Vec<ReadyCompletion>,
+    ) -> Option<Self> {
         match work {
-            Work::Appends(appends) => self.append(appends, staging, due),
+            Work::Appends(appends) => self.append(appends, write_buffer, completions),
             Work::Exclusive(exclusive) => exclusive(&mut self.writer),
             Work::Close(completion) => {
-                due.push(ReadyCompletion::Close(completion, self.close()));
+                completions.push(ReadyCompletion::Close(completion, self.close()));
                 return None;
             }
             Work::Abandon(completion) => {
-                due.push(ReadyCompletion::Close(completion, Ok(())));
+                completions.push(ReadyCompletion::Close(completion, Ok(())));
                 return None;
             }
         }
@@ -195,16 +200,21 @@ impl OwnedLog {
         if can_do { self.parked.take() } else { None }
     }
 
-    /// Executes consecutive appends to this log. If an append fails or needs no sync, its callback is added to `due`
-    /// immediately, unless an earlier append still waits for a sync.
-    pub(super) fn append(&mut self, appends: Vec<Append>, staging: &mut Staging, due: &mut Vec<ReadyCompletion>) {
-        self.writer.swap_staging(staging);
+    /// Executes consecutive appends to this log. If an append fails or needs no sync, its callback is added to
+    /// `completions` immediately, unless an earlier append still waits for a sync.
+    pub(super) fn append(
+        &mut self,
+        appends: Vec<Append>,
+        write_buffer: &mut WriteBuffer,
+        completions: &mut Vec<ReadyCompletion>,
+    ) {
+        self.writer.swap_write_buffer(write_buffer);
         match appends.len() {
             1 => appends.into_iter().for_each(|append| self.append_one(append)),
             _ => self.append_together(appends),
         }
-        self.writer.swap_staging(staging);
-        self.complete_settled(due);
+        self.writer.swap_write_buffer(write_buffer);
+        self.complete_settled(completions);
     }
 
     fn append_one(&mut self, append: Append) {
@@ -307,15 +317,15 @@ impl OwnedLog {
         &mut self,
         pending: &PendingSync,
         outcome: io::Result<()>,
-        due: &mut Vec<ReadyCompletion>,
+        completions: &mut Vec<ReadyCompletion>,
     ) {
         let outcome = self.writer.finish_sync(pending, outcome);
-        self.note_failure(outcome, due);
+        self.note_failure(outcome, completions);
     }
 
-    pub(super) fn finish_journaled(&mut self, pending: &PendingSync, due: &mut Vec<ReadyCompletion>) {
+    pub(super) fn finish_journaled(&mut self, pending: &PendingSync, completions: &mut Vec<ReadyCompletion>) {
         let outcome = self.writer.finish_journaled(pending);
-        self.note_failure(outcome, due);
+        self.note_failure(outcome, completions);
     }
 
     /// Starts to write `write_out_bytes` of unsynced data to the disk. Returns `None` if fewer bytes are left.
@@ -325,10 +335,10 @@ impl OwnedLog {
         Some(pending)
     }
 
-    pub(super) fn finish_write_out(&mut self, outcome: io::Result<()>, due: &mut Vec<ReadyCompletion>) {
+    pub(super) fn finish_write_out(&mut self, outcome: io::Result<()>, completions: &mut Vec<ReadyCompletion>) {
         self.jobs -= 1;
         let outcome = self.writer.finish_write_out(outcome);
-        self.note_failure(outcome, due);
+        self.note_failure(outcome, completions);
     }
 
     /// Starts to write a checkpoint, unless the one on disk is up to date or another one is in flight.
@@ -350,32 +360,32 @@ impl OwnedLog {
         &mut self,
         pending: &PendingCheckpoint,
         outcome: io::Result<()>,
-        due: &mut Vec<ReadyCompletion>,
+        completions: &mut Vec<ReadyCompletion>,
     ) -> bool {
         self.jobs -= 1;
         self.checkpoint_jobs -= 1;
         let outcome = self.writer.finish_checkpoint(pending, outcome);
         let is_done = outcome.is_ok() && pending.durable_end() == self.writer.end_index();
-        self.note_failure(outcome, due);
+        self.note_failure(outcome, completions);
         is_done
     }
 
     /// Marks the log as failed after an error that its writer did not see, such as a failed `syncfs`.
-    pub(super) fn poison(&mut self, due: &mut Vec<ReadyCompletion>) {
+    pub(super) fn poison(&mut self, completions: &mut Vec<ReadyCompletion>) {
         self.writer.poison();
-        self.complete_settled(due);
+        self.complete_settled(completions);
     }
 
-    fn note_failure(&mut self, outcome: Result<(), WriteError>, due: &mut Vec<ReadyCompletion>) {
+    fn note_failure(&mut self, outcome: Result<(), WriteError>, completions: &mut Vec<ReadyCompletion>) {
         if self.is_poisoned() {
             self.failure = self.failure.take().or(outcome.err());
         }
-        self.complete_settled(due);
+        self.complete_settled(completions);
     }
 
-    /// Moves the completions of finished appends to `due`, oldest first, and stops at the first append that still waits
-    /// for a sync. If the log is poisoned, all waiting appends fail.
-    fn complete_settled(&mut self, due: &mut Vec<ReadyCompletion>) {
+    /// Moves the callbacks of finished appends to `completions`, oldest first, and stops at the first append that still
+    /// waits for a sync. If the log is poisoned, all waiting appends fail.
+    fn complete_settled(&mut self, completions: &mut Vec<ReadyCompletion>) {
         if self.is_poisoned() {
             for waiter in self.waiters.iter_mut().filter(|waiter| waiter.outcome.is_ok()) {
                 waiter.outcome = Err(self.failure.take().unwrap_or(WriteError::Poisoned).into());
@@ -384,7 +394,7 @@ impl OwnedLog {
 
         let durable_end = self.writer.safe_end();
         while self.waiters.front().is_some_and(|waiter| waiter.is_settled(durable_end)) {
-            due.extend(
+            completions.extend(
                 self.waiters.pop_front().map(|waiter| ReadyCompletion::Append(waiter.completion, waiter.outcome)),
             );
         }

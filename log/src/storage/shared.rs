@@ -151,10 +151,10 @@ impl Shared {
         let commit = state.commit.take();
         let requests = state.queues.abandon();
         let jobs = (std::mem::take(&mut state.ready), std::mem::take(&mut state.finished));
-        let away = (std::mem::replace(&mut state.housekeeping, Backlog::new()), std::mem::take(&mut state.returning));
+        let lent = (std::mem::replace(&mut state.housekeeping, Backlog::new()), std::mem::take(&mut state.returning));
         let arriving = std::mem::take(&mut state.arriving);
         drop(state);
-        drop((commit, requests, jobs, away, arriving));
+        drop((commit, requests, jobs, lent, arriving));
         self.tasks.iter().filter_map(OnceLock::get).for_each(|task| task.wake());
     }
 

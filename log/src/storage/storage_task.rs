@@ -22,7 +22,7 @@ use crate::writer::LogWriter;
 pub(super) struct StorageTask {
     id: TaskId,
     parts: TaskParts,
-    part: Part,
+    next_step: NextStep,
     /// How long this task's last step of a group commit took.
     last_sync: Duration,
 }
@@ -43,7 +43,7 @@ pub(super) struct TaskParts {
 }
 
 /// The next step of a task.
-enum Part {
+enum NextStep {
     Wait,
     /// Process the input. This task has taken the `GroupCommit`, so only it can write to the logs.
     Write(Box<GroupCommit>, Input),
@@ -63,27 +63,27 @@ struct Input {
 
 impl StorageTask {
     pub(super) fn new(id: TaskId, parts: TaskParts) -> Self {
-        Self { id, parts, part: Part::Wait, last_sync: Duration::ZERO }
+        Self { id, parts, next_step: NextStep::Wait, last_sync: Duration::ZERO }
     }
 
     /// Selects the next step of an idle task: run a ready disk job if it can, otherwise write. If another task is
     /// already writing, this one waits.
-    fn next(&self, mut state: MutexGuard<'_, State>) -> Part {
+    fn next(&self, mut state: MutexGuard<'_, State>) -> NextStep {
         if state.has_ended {
-            return Part::Done;
+            return NextStep::Done;
         }
         if state.free_lane().is_some() {
             return self.begin_sync(state);
         }
-        let Some(mut commit) = state.commit.take() else { return Part::Wait };
+        let Some(mut commit) = state.commit.take() else { return NextStep::Wait };
         state.roles[self.id.0] = Role::Writing;
         let input = Input::take(&mut state, &mut commit);
-        Part::Write(commit, input)
+        NextStep::Write(commit, input)
     }
 
     /// Takes a disk job, if a lane is free. If more work is waiting, wakes another thread for it.
-    fn begin_sync(&self, mut state: MutexGuard<'_, State>) -> Part {
-        let Some(lane) = state.free_lane() else { return Part::Wait };
+    fn begin_sync(&self, mut state: MutexGuard<'_, State>) -> NextStep {
+        let Some(lane) = state.free_lane() else { return NextStep::Wait };
         let job = state.ready.take(lane).expect("a free lane has a job");
         state.roles[self.id.0] = Role::Syncing(lane);
 
@@ -93,12 +93,12 @@ impl StorageTask {
         if let Some(id) = idle {
             self.parts.shared.wake(id);
         }
-        Part::Sync(job)
+        NextStep::Sync(job)
     }
 
     /// Runs one step of `job`. After the last one, starts the next job before any completion runs, to keep the disk
     /// busy.
-    fn sync(&mut self, mut job: SyncJob) -> Part {
+    fn sync(&mut self, mut job: SyncJob) -> NextStep {
         let environment = self.parts.environment.as_ref();
         let disk = Disk {
             environment,
@@ -120,7 +120,7 @@ impl StorageTask {
         }
 
         if !is_last {
-            return Part::Sync(job);
+            return NextStep::Sync(job);
         }
         let mut state = self.parts.shared.lock();
         state.finished.push(job);
@@ -129,7 +129,7 @@ impl StorageTask {
     }
 
     /// Adds the new logs, applies the outcomes of finished disk jobs, and executes the requests in `input`.
-    fn write(&self, mut commit: Box<GroupCommit>, mut input: Input) -> Part {
+    fn write(&self, mut commit: Box<GroupCommit>, mut input: Input) -> NextStep {
         for (key, writer) in input.arriving {
             commit.add(key, *writer);
         }
@@ -142,7 +142,7 @@ impl StorageTask {
 
         // Run the ready completions first, to preserve order: the work below may complete later requests of the same
         // log.
-        run_due(&mut commit);
+        run_completions(&mut commit);
         commit.append_in_parallel(self.parts.environment.as_ref(), &self.parts.metrics, &mut input.work);
         for (key, work) in commit.take_unparked().into_iter().chain(input.work) {
             self.execute(&mut commit, key, work);
@@ -162,11 +162,11 @@ impl StorageTask {
 
     /// Prepares the next disk jobs and selects the next step of the writing task. While there is more to write, the
     /// task continues and leaves the jobs to the other tasks. Otherwise it puts `commit` back and runs a job itself.
-    fn after_write(&self, mut commit: Box<GroupCommit>) -> Part {
+    fn after_write(&self, mut commit: Box<GroupCommit>) -> NextStep {
         let now = self.parts.environment.monotonic();
         let mut state = self.parts.shared.lock();
         if state.has_ended {
-            return Part::Done;
+            return NextStep::Done;
         }
 
         // Compute this before `queues.note` requeues the log that was just served. Otherwise a steady stream of appends
@@ -186,12 +186,12 @@ impl StorageTask {
             state.housekeeping.push(work.log.identity().topic_id, work);
         }
 
-        if input.is_some() || commit.has_unparked() || commit.has_due() || housekeeper.is_some() {
+        if input.is_some() || commit.has_unparked() || commit.has_completions() || housekeeper.is_some() {
             let syncer = state.free_lane().and_then(|_| state.idle_task());
             drop(state);
             syncer.into_iter().chain(housekeeper).for_each(|id| self.parts.shared.wake(id));
-            run_due(&mut commit);
-            return Part::Write(commit, input);
+            run_completions(&mut commit);
+            return NextStep::Write(commit, input);
         }
 
         if state.queues.is_stopping() && state.queues.is_empty() && commit.is_idle() {
@@ -205,29 +205,29 @@ impl StorageTask {
     }
 
     /// Closes some logs during shutdown. Ends the task once all logs are closed.
-    fn close_next(&self, mut commit: Box<GroupCommit>) -> Part {
+    fn close_next(&self, mut commit: Box<GroupCommit>) -> NextStep {
         if commit.close_next(self.parts.environment.as_ref()) {
-            return Part::Write(commit, Input::default());
+            return NextStep::Write(commit, Input::default());
         }
         // If the journal cannot be removed, the next start replays it, as after a crash.
         drop(self.parts.journal.lock().remove());
         self.parts.shared.lock().closed = Some(commit.take_failures());
-        Part::Done
+        NextStep::Done
     }
 }
 
 impl Task for StorageTask {
     fn step(&mut self) -> Step {
-        self.part = match std::mem::replace(&mut self.part, Part::Wait) {
-            Part::Wait => self.next(self.parts.shared.lock()),
-            Part::Write(commit, input) => self.write(commit, input),
-            Part::Sync(job) => self.sync(job),
-            Part::Done => Part::Done,
+        self.next_step = match std::mem::replace(&mut self.next_step, NextStep::Wait) {
+            NextStep::Wait => self.next(self.parts.shared.lock()),
+            NextStep::Write(commit, input) => self.write(commit, input),
+            NextStep::Sync(job) => self.sync(job),
+            NextStep::Done => NextStep::Done,
         };
-        match self.part {
-            Part::Wait => Step::Wait,
-            Part::Write(..) | Part::Sync(_) => Step::Again,
-            Part::Done => Step::Done,
+        match self.next_step {
+            NextStep::Wait => Step::Wait,
+            NextStep::Write(..) | NextStep::Sync(_) => Step::Again,
+            NextStep::Done => Step::Done,
         }
     }
 }
@@ -259,6 +259,6 @@ impl Input {
     }
 }
 
-fn run_due(commit: &mut GroupCommit) {
-    commit.take_due().into_iter().for_each(ReadyCompletion::run);
+fn run_completions(commit: &mut GroupCommit) {
+    commit.take_completions().into_iter().for_each(ReadyCompletion::run);
 }

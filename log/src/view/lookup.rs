@@ -17,7 +17,7 @@ use crate::view::LogView;
 /// the cursor stands before the next frame.
 pub(crate) fn cursor_at_offset<'a>(
     view: &'a LogView,
-    stable: CommittedEnd,
+    committed: CommittedEnd,
     number: usize,
     offset: Offset,
 ) -> Result<Option<FrameCursor<'a>>, ScanError> {
@@ -26,8 +26,8 @@ pub(crate) fn cursor_at_offset<'a>(
         .indexes()?
         .offsets
         .last_up_to(index_key(offset.distance_from(segment.base_offset())), |entry| entry.relative_offset.into());
-    let entry = sound_entry(segment, found).map_err(|error| ScanError::io(segment.log_path(), error))?;
-    let mut cursor = cursor_at_entry(view, stable, number, entry.map(|(_, entry)| entry));
+    let entry = intact_entry(segment, found).map_err(|error| ScanError::io(segment.log_path(), error))?;
+    let mut cursor = cursor_at_entry(view, committed, number, entry.map(|(_, entry)| entry));
     cursor.seek_past_damage(|frame| frame.next_offset <= offset, |end| end.next_offset <= offset)?;
     Ok(Some(cursor))
 }
@@ -36,13 +36,13 @@ pub(crate) fn cursor_at_offset<'a>(
 /// stands before the next one.
 pub(crate) fn cursor_at_index<'a>(
     view: &'a LogView,
-    stable: CommittedEnd,
+    committed: CommittedEnd,
     number: usize,
     index: RaftIndex,
 ) -> Result<Option<FrameCursor<'a>>, ScanError> {
     let Some(segment) = view.segments.get(number) else { return Ok(None) };
     let entry = entry_before(segment, index)?;
-    let mut cursor = cursor_at_entry(view, stable, number, entry);
+    let mut cursor = cursor_at_entry(view, committed, number, entry);
     cursor.seek_past_damage(|frame| frame.stamp.index < index, |end| end.next_index <= index)?;
     Ok(Some(cursor))
 }
@@ -51,7 +51,7 @@ pub(crate) fn cursor_at_index<'a>(
 /// offset index points exactly at that entry, as it does after a large frame, the segment is not read.
 pub(crate) fn position_of_index(
     view: &LogView,
-    stable: CommittedEnd,
+    committed: CommittedEnd,
     number: usize,
     index: RaftIndex,
 ) -> Result<u64, ScanError> {
@@ -60,8 +60,8 @@ pub(crate) fn position_of_index(
     if let Some(exact) = entry.filter(|entry| segment.base_index() + u64::from(entry.relative_index) == index) {
         return Ok(exact.position_bytes.into());
     }
-    let cursor = cursor_at_index(view, stable, number, index)?;
-    Ok(cursor.map_or(0, |cursor| cursor.place().0))
+    let cursor = cursor_at_index(view, committed, number, index)?;
+    Ok(cursor.map_or(0, |cursor| cursor.position().0))
 }
 
 /// Finds the last entry of the segment's offset index that points at or before Raft index `index`.
@@ -70,14 +70,14 @@ fn entry_before(segment: &Segment, index: RaftIndex) -> Result<Option<OffsetEntr
         .indexes()?
         .offsets
         .last_up_to(index_key(index.distance_from(segment.base_index())), |entry| entry.relative_index.into());
-    let entry = sound_entry(segment, found).map_err(|error| ScanError::io(segment.log_path(), error))?;
+    let entry = intact_entry(segment, found).map_err(|error| ScanError::io(segment.log_path(), error))?;
     Ok(entry.map(|(_, entry)| entry))
 }
 
 /// Returns a cursor in segment number `number` from which to scan for the first record at or after `timestamp`.
 pub(crate) fn cursor_at_timestamp<'a>(
     view: &'a LogView,
-    stable: CommittedEnd,
+    committed: CommittedEnd,
     number: usize,
     timestamp: i64,
 ) -> Result<Option<FrameCursor<'a>>, ScanError> {
@@ -91,8 +91,8 @@ pub(crate) fn cursor_at_timestamp<'a>(
         let entry = indexes.offsets.get(at)?.filter(|entry| entry.relative_offset == time.relative_offset);
         entry.map(Some).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the two indexes differ"))
     };
-    let entry = sound_entry(segment, find()).map_err(|error| ScanError::io(segment.log_path(), error))?;
-    Ok(Some(cursor_at_entry(view, stable, number, entry)))
+    let entry = intact_entry(segment, find()).map_err(|error| ScanError::io(segment.log_path(), error))?;
+    Ok(Some(cursor_at_entry(view, committed, number, entry)))
 }
 
 /// Converts an offset or Raft index, given relative to the segment's base, to a search key. `None` means that it lies
@@ -102,11 +102,16 @@ pub(crate) fn index_key(distance: Option<u64>) -> i64 {
 }
 
 /// Returns a cursor at an index entry, or before the segment's first frame.
-fn cursor_at_entry(view: &LogView, stable: CommittedEnd, number: usize, entry: Option<OffsetEntry>) -> FrameCursor<'_> {
+fn cursor_at_entry(
+    view: &LogView,
+    committed: CommittedEnd,
+    number: usize,
+    entry: Option<OffsetEntry>,
+) -> FrameCursor<'_> {
     let segment = &view.segments[number];
     let base_offset = segment.base_offset();
     let base_index = segment.base_index();
-    let cursor_at = |start| FrameCursor::new(segment, stable, view.segment_bytes(number), start, SEEK_BYTES);
+    let cursor_at = |start| FrameCursor::new(segment, committed, view.segment_bytes(number), start, SEEK_BYTES);
     match entry {
         Some(entry) => {
             let offset = base_offset + u64::from(entry.relative_offset);
@@ -122,10 +127,10 @@ fn cursor_at_entry(view: &LogView, stable: CommittedEnd, number: usize, entry: O
 ///
 /// # Errors
 /// The index could not be read.
-pub(crate) fn sound_entry<T>(segment: &Segment, found: io::Result<Option<T>>) -> io::Result<Option<T>> {
+pub(crate) fn intact_entry<T>(segment: &Segment, found: io::Result<Option<T>>) -> io::Result<Option<T>> {
     match found {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            segment.doubt_indexes();
+            segment.invalidate_indexes();
             Ok(None)
         }
         found => found,

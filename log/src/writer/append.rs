@@ -39,7 +39,7 @@ impl LogWriter {
     /// If a frame is rejected, nothing is written. If the disk fills up, or descriptors or memory run short, the error
     /// says how many frames were appended. Any other failed write poisons the log.
     pub fn append(&mut self, frames: &[Frame]) -> Result<Appended, AppendError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let metas = self.check(frames)?;
         self.claim().map_err(|error| AppendError::after(0, error))?;
 
@@ -49,7 +49,7 @@ impl LogWriter {
                 self.roll().map_err(|error| AppendError::after(appended, error))?;
             }
 
-            let run = self.fitting(&metas[appended..]);
+            let run = self.count_fitting(&metas[appended..]);
             let frames = &frames[appended..appended + run];
             let metas = &metas[appended..appended + run];
             let end_bytes = self.active.tail.position_bytes + metas.iter().map(|meta| meta.frame_bytes).sum::<u64>();
@@ -66,7 +66,7 @@ impl LogWriter {
     /// Returns whether the frames can be appended without rolling the active segment. Assumes that they are valid.
     pub(crate) fn fits_active_segment<'a>(&self, frames: impl Iterator<Item = &'a Frame>) -> bool {
         let metas: Vec<_> = frames.map(FrameMeta::of_frame).collect();
-        metas.first().is_none_or(|first| !self.must_roll(first) && self.fitting(&metas) == metas.len())
+        metas.first().is_none_or(|first| !self.must_roll(first) && self.count_fitting(&metas) == metas.len())
     }
 
     /// Checks that the frames are intact, belong to this partition, and continue the log. Returns their metadata.
@@ -104,7 +104,7 @@ impl LogWriter {
     }
 
     /// Returns how many of the leading frames fit into the active segment. The result is at least one.
-    fn fitting(&self, metas: &[FrameMeta]) -> usize {
+    fn count_fitting(&self, metas: &[FrameMeta]) -> usize {
         let tail = &self.active.tail;
         let mut times = metas.iter().map(|meta| meta.stamp.append_time_ms);
         let first_ms = tail.first_append_time_ms.or_else(|| times.find(|time_ms| *time_ms != 0)).unwrap_or(0);
@@ -140,7 +140,9 @@ impl LogWriter {
                 }
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
                 Err(error) => {
-                    return self.poison_unless_passing(Err(error)).map_err(|error| AppendError::after(appended, error));
+                    return self
+                        .poison_unless_transient(Err(error))
+                        .map_err(|error| AppendError::after(appended, error));
                 }
             }
         }
@@ -152,7 +154,7 @@ impl LogWriter {
         let headers: Vec<[u8; FRAME_HEADER_BYTES]> = frames.iter().map(|frame| frame.header().encode()).collect();
         let pieces = headers.iter().zip(frames).flat_map(|(header, frame)| [header.as_slice(), frame.body().as_ref()]);
         let position_bytes = self.active.tail.position_bytes;
-        self.staging.write(self.active.file.as_ref(), position_bytes, pieces)?;
+        self.write_buffer.write(self.active.file.as_ref(), position_bytes, pieces)?;
 
         for ((header, frame), meta) in headers.iter().zip(frames).zip(metas) {
             if let Some(due) = self.active.tail.due_entries(meta, self.config.index_interval_bytes) {
@@ -182,14 +184,14 @@ impl LogWriter {
     /// If the disk is full, or descriptors or memory are short, the old segment stays active. Any other failed write or
     /// sync poisons the log.
     pub fn roll(&mut self) -> Result<(), WriteError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         if self.active.tail.is_empty() {
             return Ok(());
         }
 
         self.claim()?;
         let outcome = self.start_next();
-        self.poison_unless_passing(outcome)?;
+        self.poison_unless_transient(outcome)?;
         self.publish();
         Ok(())
     }

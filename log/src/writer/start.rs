@@ -26,8 +26,8 @@ impl LogWriter {
     /// [`WriteError::StartOutOfRange`] if the start is past the end or uncommitted entries would be deleted. The log is
     /// then unchanged. After a full disk or a shortage, the call can be repeated. A failed write poisons the log.
     pub fn advance_start(&mut self, log_start_offset: Offset, raft_start: RaftIndex) -> Result<(), WriteError> {
-        self.usable()?;
-        let committed_end = self.shared.stable().index;
+        self.check_not_poisoned()?;
+        let committed_end = self.shared.committed().index;
         let committed_offset = self.committed_offset_at_most()?;
         if log_start_offset > committed_offset || raft_start > committed_end {
             return Err(WriteError::StartOutOfRange {
@@ -89,13 +89,13 @@ impl LogWriter {
     /// Returns an offset below which all records are committed: the log end offset if everything is committed,
     /// otherwise the offset at the first uncommitted entry.
     fn committed_offset_at_most(&self) -> Result<Offset, ScanError> {
-        let stable = self.shared.stable();
-        if stable.index >= self.end_index() {
+        let committed = self.shared.committed();
+        if committed.index >= self.end_index() {
             return Ok(self.end_offset());
         }
         let view = self.shared.view.load();
-        let cursor = cursor_at_index(&view, stable, view.segment_of_index(stable.index), stable.index)?;
-        Ok(cursor.map_or(self.checkpoint.log_start_offset, |cursor| cursor.place().1.next_offset))
+        let cursor = cursor_at_index(&view, committed, view.segment_of_index(committed.index), committed.index)?;
+        Ok(cursor.map_or(self.checkpoint.log_start_offset, |cursor| cursor.position().1.next_offset))
     }
 }
 
@@ -112,22 +112,22 @@ impl LogWriter {
     /// below the log start offset. That error, a full disk and a shortage leave the log unchanged. Any failure after
     /// the reset has begun poisons the log, and recovery finishes the reset.
     pub fn reset_to(&mut self, start: SegmentName) -> Result<(), WriteError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let shared = Arc::clone(&self.shared);
-        let _moving = shared.moving.lock();
+        let _guard = shared.truncation_lock.lock();
         if start.base_index < self.end_index() || start.base_offset < self.checkpoint.log_start_offset {
             return Err(WriteError::StartOutOfRange {
                 log_start_offset: start.base_offset,
                 raft_start: start.base_index,
                 end_offset: self.end_offset(),
-                committed_end: shared.stable().index,
+                committed_end: shared.committed().index,
             });
         }
 
         let empty = Checkpoint::new(self.context.identity, start);
         let takeover = Takeover::read(&self.context);
         // Imported segments are used only if they were prepared for a reset to this offset and index.
-        let takeover = self.poison_unless_passing(takeover)?.filter(|takeover| takeover.start == start);
+        let takeover = self.poison_unless_transient(takeover)?.filter(|takeover| takeover.start == start);
         let checkpoint = takeover.as_ref().map_or(empty, |takeover| empty.with_import(takeover.log_start_offset));
         self.replace_checkpoint_and_key(Checkpoint { starts_anew: true, ..checkpoint }, None)?;
         // Until the imported segments are in place, the in-memory checkpoint must describe an empty log.
@@ -177,7 +177,7 @@ impl LogWriter {
         self.truncations += 1;
         self.publish();
         // Treat everything before the new log start as committed, because it can never change.
-        *self.shared.stable.lock() = CommittedEnd {
+        *self.shared.committed.lock() = CommittedEnd {
             index: start.base_index,
             segment_base_index: start.base_index,
             position_bytes: SEGMENT_HEADER_BYTES as u64,

@@ -13,10 +13,10 @@ use crate::continuity::{Density, FrameChain};
 use crate::damage::{Damage, Fault};
 use crate::environment::{Directory, OpenMode};
 use crate::segment::cursor::FrameCursor;
-use crate::segment::scan::{ScanError, sound_frame};
+use crate::segment::scan::{ScanError, intact_frame};
 use crate::segment::tail::SegmentTail;
 use crate::segment::{Segment, SegmentIndexes, remove_files};
-use crate::view::lookup::{index_key, sound_entry};
+use crate::view::lookup::{index_key, intact_entry};
 
 /// The truncated bytes are read in pieces of this size, to compute their checksum.
 const READ_BYTES: u64 = 256 * 1024;
@@ -31,10 +31,10 @@ impl LogWriter {
     /// [`WriteError::Committed`] if `from` is below the committed end. That error, a full disk and a shortage leave
     /// all entries in place. Any other failed write or sync poisons the log.
     pub fn truncate_suffix(&mut self, from: RaftIndex) -> Result<(), WriteError> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let shared = Arc::clone(&self.shared);
-        let moving = shared.moving.lock();
-        let committed_end = self.shared.stable().index;
+        let guard = shared.truncation_lock.lock();
+        let committed_end = self.shared.committed().index;
         if from < committed_end {
             return Err(WriteError::Committed { from, committed_end });
         }
@@ -58,12 +58,12 @@ impl LogWriter {
 
         let dir = self.open_dir()?;
         let outcome = self.reopen(number, &cut);
-        let reopened = self.poison_unless_passing(outcome)?;
+        let reopened = self.poison_unless_transient(outcome)?;
         self.durable_end = self.durable_end.min(from);
         let (dropped, old_end_bytes) = self.publish_cut(number, cut, reopened);
 
         // Readers no longer see the truncated entries, so the guard can be released before they are erased.
-        drop(moving);
+        drop(guard);
         let outcome = self.erase(&dropped, old_end_bytes, dir.as_ref());
         self.poison_on_error(outcome)
     }
@@ -146,7 +146,7 @@ impl LogWriter {
             None => Ok(None),
         };
         let before = self.chain_before(number);
-        let from_index = sound_entry(segment, find()).map_err(io_error)?.and_then(|(at, entry, time)| {
+        let from_index = intact_entry(segment, find()).map_err(io_error)?.and_then(|(at, entry, time)| {
             let tail = whole.at_entry(entry, Some(time), before);
             // If the frames do not match the index entry, fall back to reading the segment from its start.
             self.walked_to(from, segment, tail, &whole).ok().map(|tail| (tail, at + 1))
@@ -179,15 +179,15 @@ impl LogWriter {
     }
 
     fn add_frame_at(&self, segment: &Segment, tail: &mut SegmentTail, end_bytes: u64) -> Result<(), ScanError> {
-        let stable = self.shared.stable();
+        let committed = self.shared.committed();
         let position = tail.position_bytes;
-        let mut cursor = FrameCursor::new(segment, stable, end_bytes, (position, tail.chain), 1);
+        let mut cursor = FrameCursor::new(segment, committed, end_bytes, (position, tail.chain), 1);
         let meta =
             cursor.peek()?.ok_or_else(|| ScanError::io(segment.log_path(), io::ErrorKind::UnexpectedEof.into()))?;
         let bytes = segment
             .copy(position..position + meta.frame_bytes)
             .map_err(|error| ScanError::io(segment.log_path(), error))?;
-        match sound_frame(&self.context, &bytes, &tail.chain, Density::Dense) {
+        match intact_frame(&self.context, &bytes, &tail.chain, Density::Dense) {
             Ok(meta) => tail.advance(&meta, &[&bytes]),
             Err(fault) => return Err(cursor.damaged(fault)),
         }

@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use rustix::io::Errno;
 
 use super::platform;
-use crate::environment::shortage::is_passing;
+use crate::environment::shortage::is_transient;
 use crate::environment::{Mapping, StorageFile, write_zeros};
 use crate::mapped_file::{self, MappedFile};
 
@@ -151,7 +151,7 @@ fn read_up_to_end(file: &File, mut buffer: &mut [u8], mut position_bytes: u64) -
 /// Converts a full disk or a shortage during a sync to `Other`. Callers retry after those errors, but a failed sync
 /// must never be retried.
 pub(super) fn failed_sync(error: io::Error) -> io::Error {
-    if is_passing(&error) { io::Error::other(error) } else { error }
+    if is_transient(&error) { io::Error::other(error) } else { error }
 }
 
 #[cfg(test)]
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn failed_sync_never_counts_as_passing() {
         for errno in [Errno::NOSPC, Errno::NOMEM, Errno::MFILE, Errno::NFILE] {
-            assert!(is_passing(&errno.into()) && !is_passing(&failed_sync(errno.into())), "{errno}");
+            assert!(is_transient(&errno.into()) && !is_transient(&failed_sync(errno.into())), "{errno}");
         }
     }
 

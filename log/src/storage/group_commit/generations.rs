@@ -142,10 +142,10 @@ impl Generations {
         done <= 2.0 * used || now >= self.last_record_at + IDLE_AFTER
     }
 
-    /// Returns the next log whose late sync is due, unless it `is_away`.
-    pub(super) fn take_late(&mut self, now: Duration, is_away: impl Fn(LogKey) -> bool) -> Option<LogKey> {
+    /// Returns the next log whose late sync is due, unless it `is_lent`.
+    pub(super) fn take_late(&mut self, now: Duration, is_lent: impl Fn(LogKey) -> bool) -> Option<LogKey> {
         while self.has_late(now) {
-            let log = self.late.pop_front_if(|log| !is_away(*log))?;
+            let log = self.late.pop_front_if(|log| !is_lent(*log))?;
             if self.draining.contains_key(&log) {
                 return Some(log);
             }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::GroupCommit;
 use crate::environment::Environment;
-use crate::segment::write_buffer::Staging;
+use crate::segment::write_buffer::WriteBuffer;
 use crate::storage::metrics::StorageMetrics;
 use crate::storage::owned_log::OwnedLog;
 use crate::storage::request::Append;
@@ -23,8 +23,8 @@ const WRITERS_MAX: usize = 8;
 const SHARES_PER_ROUND: u64 = 64;
 
 /// Returns a write buffer for each thread that may write.
-pub(super) fn write_buffers(processors: usize) -> Vec<Staging> {
-    (0..processors.clamp(1, WRITERS_MAX)).map(|_| Staging::new()).collect()
+pub(super) fn write_buffers(processors: usize) -> Vec<WriteBuffer> {
+    (0..processors.clamp(1, WRITERS_MAX)).map(|_| WriteBuffer::new()).collect()
 }
 
 /// A log that has left the group commit while it is written.
@@ -33,7 +33,7 @@ struct Turn {
     log: OwnedLog,
     appends: Vec<Append>,
     bytes: u64,
-    due: Vec<ReadyCompletion>,
+    completions: Vec<ReadyCompletion>,
 }
 
 impl GroupCommit {
@@ -71,7 +71,7 @@ impl GroupCommit {
             let mut buffer = buffers[writer].lock();
             while let Some(turn) = next_turn() {
                 let begun = environment.monotonic();
-                turn.log.append(std::mem::take(&mut turn.appends), &mut buffer, &mut turn.due);
+                turn.log.append(std::mem::take(&mut turn.appends), &mut buffer, &mut turn.completions);
                 metrics.note_write(turn.bytes, environment.monotonic() - begun);
             }
         });
@@ -88,7 +88,7 @@ impl GroupCommit {
             match work {
                 Work::Appends(appends) if can_run => {
                     let log = self.logs.remove(&key).expect("a log has one piece of work at a time");
-                    turns.push(Turn { key, log, appends, bytes, due: Vec::new() });
+                    turns.push(Turn { key, log, appends, bytes, completions: Vec::new() });
                 }
                 work => all.push((key, work)),
             }
@@ -97,9 +97,9 @@ impl GroupCommit {
     }
 
     fn end_turns(&mut self, turns: Vec<Turn>, now: Duration) {
-        for Turn { key, log, bytes, due, .. } in turns {
+        for Turn { key, log, bytes, completions, .. } in turns {
             self.logs.insert(key, log);
-            self.due.extend(due);
+            self.completions.extend(completions);
             self.end_turn(key, bytes, now);
         }
     }

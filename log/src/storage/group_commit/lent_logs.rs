@@ -13,7 +13,7 @@ use crate::storage::work::{LogKey, Work};
 
 /// The logs that are lent to the housekeeper.
 #[derive(Default)]
-pub(super) struct Away {
+pub(super) struct LentLogs {
     logs: BTreeMap<LogKey, Missed>,
     /// Work that is not handed over yet. It is collected first, so that the housekeeper can overlap its syncs.
     leaving: Vec<Housekeeping>,
@@ -30,7 +30,7 @@ struct Missed {
     failure: bool,
 }
 
-impl Away {
+impl LentLogs {
     pub(super) fn is_empty(&self) -> bool {
         self.logs.is_empty()
     }
@@ -55,32 +55,32 @@ impl Away {
 }
 
 impl GroupCommit {
-    pub(super) fn send_away(&mut self, key: LogKey, work: Work) {
+    pub(super) fn lend_to_housekeeper(&mut self, key: LogKey, work: Work) {
         let log = self.take_log(key);
-        self.away.logs.insert(key, Missed::default());
-        self.away.leaving.push(Housekeeping { key, log, work });
-        self.away.count_turn();
+        self.lent.logs.insert(key, Missed::default());
+        self.lent.leaving.push(Housekeeping { key, log, work });
+        self.lent.count_turn();
     }
 
     /// Returns the work for the housekeeper. If more may follow at once (`may_wait`), holds the work back for a limited
     /// number of turns, so that more syncs overlap.
     pub(in crate::storage) fn take_housekeeping(&mut self, may_wait: bool) -> Vec<Housekeeping> {
-        if may_wait && self.away.turns < OVERLAPPING_MAX {
+        if may_wait && self.lent.turns < OVERLAPPING_MAX {
             return Vec::new();
         }
-        self.away.turns = 0;
-        std::mem::take(&mut self.away.leaving)
+        self.lent.turns = 0;
+        std::mem::take(&mut self.lent.leaving)
     }
 
     /// Takes a log back, and ends its turn.
     pub(in crate::storage) fn finish_housekeeping(&mut self, finished: FinishedHousekeeping, now: Duration) {
-        let FinishedHousekeeping { key, log, bytes, due } = finished;
-        let missed = self.away.logs.remove(&key).expect("the log was away");
-        self.due.extend(due);
+        let FinishedHousekeeping { key, log, bytes, completions } = finished;
+        let missed = self.lent.logs.remove(&key).expect("the log was lent");
+        self.completions.extend(completions);
         let Some(mut log) = log else { return self.note_removed(key) };
         log.is_deferred |= missed.round;
         if missed.failure {
-            log.poison(&mut self.due);
+            log.poison(&mut self.completions);
         }
         self.logs.insert(key, log);
         self.end_turn(key, bytes, now);
