@@ -136,7 +136,7 @@ pub(crate) struct Replica {
     files: StateFiles,
     truncated: TruncatedRecords,
     chosen_snapshot: ChosenSnapshot,
-    follower: JoinHandle<()>,
+    monitor: JoinHandle<()>,
 }
 
 /// Initializes the group if this replica is an initial voter. Returns whether it is the preferred leader. `known` is
@@ -184,7 +184,7 @@ impl Drop for Replica {
     /// Stops the Raft group by removing the references that keep it running.
     fn drop(&mut self) {
         self.peers.groups().remove_closed(&self.log);
-        self.follower.abort();
+        self.monitor.abort();
     }
 }
 
@@ -218,7 +218,7 @@ impl Replica {
         let truncated = parts.truncated_records();
         let files = parts.state_files().await.map_err(OpenGroupError::Io)?;
         let purged = parts.hard_states.get(parts.identity).purged.map(|mark| mark.index);
-        let stored = newest_state(files.clone(), parts.reader.end_index(), purged).await?;
+        let stored = newest_snapshot(files.clone(), parts.reader.end_index(), purged).await?;
 
         let identity = parts.identity;
         let replica = parts.replica;
@@ -228,7 +228,7 @@ impl Replica {
         let (applied, content) = stored.map(|stored| ((stored.applied, stored.membership), stored.content)).unzip();
         let known = applied.clone();
         let chosen_snapshot =
-            ChosenSnapshot::new(Mutex::new(standing_state(files.clone(), purged, known.as_ref()).await?));
+            ChosenSnapshot::new(Mutex::new(snapshot_covering_purge(files.clone(), purged, known.as_ref()).await?));
         let machine = machine(content, &log)?;
         let kind = machine.kind();
         let metadata = peers.metadata().map(|metadata| metadata.state());
@@ -261,7 +261,7 @@ impl Replica {
         };
         peers.groups().add(identity, open.clone());
         repair::enable(&open.log).await;
-        let follower = health::monitor(&peers, open.clone(), parts.leadership, won);
+        let monitor = health::monitor(&peers, open.clone(), parts.leadership, won);
         failure_detector::start(&peers);
 
         let Open { raft, leadership, given_up, log, is_cut_off, progress, .. } = open;
@@ -282,7 +282,7 @@ impl Replica {
             files,
             truncated,
             chosen_snapshot,
-            follower,
+            monitor,
         })
     }
 
@@ -543,7 +543,7 @@ pub(crate) fn applied(
 }
 
 /// Reads the newest usable snapshot: its last entry must be in the log, or be the last purged entry.
-async fn newest_state(
+async fn newest_snapshot(
     files: StateFiles,
     end_index: RaftIndex,
     purged: Option<RaftIndex>,
@@ -580,7 +580,7 @@ async fn newest_state(
 
 /// Returns the index of a snapshot that covers the purged entries, normally the snapshot at `purged`. Earlier releases
 /// could lose that file in a crash. If it is missing or damaged, the next snapshot is used.
-async fn standing_state(
+async fn snapshot_covering_purge(
     files: StateFiles,
     purged: Option<RaftIndex>,
     newest: Option<&(LogId, StoredMembership)>,

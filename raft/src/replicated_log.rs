@@ -103,12 +103,12 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
         self.append_watched(batch, None)
     }
 
-    /// Appends like [`ReplicatedLog::append`], and reports each [`Stage`](crate::Stage) of the batch to `watcher`. A
+    /// Appends like [`ReplicatedLog::append`], and reports each [`Stage`](crate::Stage) of the batch to `observer`. A
     /// duplicate reports no stages.
     fn append_watched(
         &self,
         batch: RecordBatch,
-        watcher: Option<BatchObserver>,
+        observer: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>>;
 
     /// Appends like [`ReplicatedLog::append_watched`], if the batch meets a condition. The default rejects the batch.
@@ -116,7 +116,7 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
         &self,
         _batch: RecordBatch,
         _condition: AppendCondition,
-        _watcher: Option<BatchObserver>,
+        _observer: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
         Box::pin(async { Err(ProduceError::NoRecords) })
     }
@@ -132,7 +132,7 @@ pub trait ReplicatedLog: fmt::Debug + Send + Sync {
         &self,
         _begin: Begin,
         _batch: RecordBatch,
-        _watcher: Option<BatchObserver>,
+        _observer: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
         Box::pin(async { Err(ProduceError::NoRecords) })
     }

@@ -106,7 +106,7 @@ impl GroupState {
             next_segment: None,
             metadata,
         };
-        state.next_segment = state.segment_behind_applied();
+        state.next_segment = state.segment_after_applied();
         state
     }
 
@@ -203,7 +203,7 @@ impl GroupState {
     }
 
     /// Returns the index at which the next segment starts, looking forward from the last applied entry.
-    fn segment_behind_applied(&self) -> Option<RaftIndex> {
+    fn segment_after_applied(&self) -> Option<RaftIndex> {
         self.applied.and_then(|applied| self.log.reader.segment_start_after(RaftIndex::new(applied.index())))
     }
 
@@ -211,7 +211,7 @@ impl GroupState {
     /// so the snapshot covers only sealed segments.
     async fn note_segment(&mut self, index: RaftIndex) {
         self.next_segment = self.log.reader.segment_start_after(index);
-        if self.segment_behind_applied() == Some(index) {
+        if self.segment_after_applied() == Some(index) {
             // Compaction waits for the snapshot of the last sealed segment, so a write in progress must not skip it.
             if self.next_segment.is_none() {
                 self.wait_until_written().await;
@@ -353,7 +353,7 @@ impl RaftStateMachine<TypeConfig> for GroupState {
             Machine::Data(machine) => self.log.publish_when_replaced(machine.published_ends()),
             Machine::Metadata(_) | Machine::Coordinator(_) => self.machine.publish(index),
         }
-        self.next_segment = self.segment_behind_applied();
+        self.next_segment = self.segment_after_applied();
         Ok(())
     }
 

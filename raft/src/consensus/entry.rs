@@ -63,7 +63,7 @@ pub(crate) struct LogEntry {
     index: u64,
     body: Body,
     /// Receives the timings of the entry's batch. Set only on the broker that proposed the batch.
-    watcher: Option<BatchObserver>,
+    observer: Option<BatchObserver>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ enum Body {
 
 /// What an entry needs to know about the end of the log in order to be appended there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct AppendContext {
     /// The log end offset before the entry.
     pub(crate) next_offset: Offset,
     /// The append time of the previous entry. The new entry's append time is never earlier.
@@ -99,10 +99,10 @@ impl LogEntry {
             _ => None,
         };
         let leader_id = CommittedLeaderId::new(stamp.term.get());
-        Ok(Self { leader_id, index: stamp.index.get(), body: Body::Framed(frame, membership), watcher: None })
+        Ok(Self { leader_id, index: stamp.index.get(), body: Body::Framed(frame, membership), observer: None })
     }
 
-    /// Returns the encoded form; `None` before [`LogEntry::placed`].
+    /// Returns the encoded form; `None` before [`LogEntry::encoded`].
     pub(crate) fn frame(&self) -> Option<&Frame> {
         match &self.body {
             Body::New(_) => None,
@@ -123,9 +123,9 @@ impl LogEntry {
         self.frame().is_some_and(is_seal)
     }
 
-    /// Returns the observer of the entry's batch; `None` before [`LogEntry::placed`].
-    pub(crate) fn watcher(&self) -> Option<&BatchObserver> {
-        self.watcher.as_ref()
+    /// Returns the observer of the entry's batch; `None` before [`LogEntry::encoded`].
+    pub(crate) fn observer(&self) -> Option<&BatchObserver> {
+        self.observer.as_ref()
     }
 
     /// Replaces a new entry with an empty one if its proposal is stale. A batch is stale if, according to `fence`, its
@@ -158,26 +158,26 @@ impl LogEntry {
     ///
     /// # Errors
     /// The term is too large for a leader epoch, the offsets overflow, or the payload is too large.
-    pub(crate) fn placed(self, seed: FrameSeed, place: Place) -> Result<Self, PlaceError> {
+    pub(crate) fn encoded(self, seed: FrameSeed, context: AppendContext) -> Result<Self, EncodeEntryError> {
         let index = RaftIndex::new(self.index);
-        let safe_index = place.safe_end.get().checked_sub(1);
+        let safe_index = context.safe_end.get().checked_sub(1);
         let commit_lag = safe_index
             .and_then(|safe_index| self.index.checked_sub(safe_index))
             .and_then(|lag| u32::try_from(lag.max(1)).ok())
             .unwrap_or(u32::MAX);
-        let append_time_ms = place.now_ms.max(place.last_append_time_ms);
+        let append_time_ms = context.now_ms.max(context.last_append_time_ms);
         let stamp = FrameStamp { term: RaftTerm::new(*self.leader_id), index, commit_lag, append_time_ms };
 
         let mut body = self.body;
-        let mut watcher = self.watcher;
+        let mut observer = self.observer;
         if let Body::New(Payload::Proposal(Proposal::Batch(_, _, proposed, _))) = &mut body {
-            watcher = proposed.take();
+            observer = proposed.take();
         }
         let (frame, membership) = match body {
             Body::Framed(frame, membership) => (frame.with_commit_lag(seed, commit_lag), membership),
-            Body::New(payload) => frame_new(seed, stamp, place, payload)?,
+            Body::New(payload) => frame_new(seed, stamp, context, payload)?,
         };
-        Ok(Self { leader_id: self.leader_id, index: self.index, body: Body::Framed(frame, membership), watcher })
+        Ok(Self { leader_id: self.leader_id, index: self.index, body: Body::Framed(frame, membership), observer })
     }
 }
 
@@ -187,15 +187,15 @@ const APPEND_TIME_AHEAD_MAX_MS: i64 = 60_000;
 fn frame_new(
     seed: FrameSeed,
     stamp: FrameStamp,
-    Place { next_offset, now_ms, .. }: Place,
+    AppendContext { next_offset, now_ms, .. }: AppendContext,
     payload: Payload,
-) -> Result<(Frame, Option<Membership>), PlaceError> {
+) -> Result<(Frame, Option<Membership>), EncodeEntryError> {
     let internal = |frame_type, bytes: &[u8]| {
-        Frame::internal(seed, frame_type, stamp, next_offset, bytes).map_err(PlaceError::Frame)
+        Frame::internal(seed, frame_type, stamp, next_offset, bytes).map_err(EncodeEntryError::Frame)
     };
     let assigned = |batch: RecordBatch| {
-        let epoch = u32::try_from(stamp.term.get()).map_err(|_| PlaceError::Term(stamp.term))?;
-        batch.assigned(next_offset, LeaderEpoch::new(epoch)).map_err(PlaceError::Batch)
+        let epoch = u32::try_from(stamp.term.get()).map_err(|_| EncodeEntryError::Term(stamp.term))?;
+        batch.assigned(next_offset, LeaderEpoch::new(epoch)).map_err(EncodeEntryError::Batch)
     };
     Ok(match payload {
         Payload::Blank | Payload::Proposal(Proposal::NoOp) => (internal(FrameType::NoOp, &[])?, None),
@@ -209,7 +209,7 @@ fn frame_new(
         Payload::Proposal(Proposal::Transaction(bytes)) => (internal(FrameType::Transaction, &bytes)?, None),
         Payload::Proposal(Proposal::Tier(bytes, _)) => (internal(FrameType::Tier, &bytes)?, None),
         Payload::Proposal(Proposal::LogStart(offset)) => {
-            (Frame::log_start(seed, stamp, next_offset, offset).map_err(PlaceError::Frame)?, None)
+            (Frame::log_start(seed, stamp, next_offset, offset).map_err(EncodeEntryError::Frame)?, None)
         }
         Payload::Proposal(Proposal::Copy(batch, _)) => (Frame::data(seed, stamp, assigned(batch)?), None),
         Payload::Proposal(Proposal::Batch(batch, ..)) => {
@@ -220,7 +220,7 @@ fn frame_new(
                 // records then get the present time instead.
                 let is_ahead = stamp.append_time_ms.saturating_sub(now_ms) > APPEND_TIME_AHEAD_MAX_MS;
                 let timed = batch.with_log_append_time(if is_ahead { now_ms } else { stamp.append_time_ms });
-                batch = timed.map_err(|error| PlaceError::Batch(AssignError::Batch(error)))?;
+                batch = timed.map_err(|error| EncodeEntryError::Batch(AssignError::Batch(error)))?;
             }
             (Frame::data(seed, stamp, batch), None)
         }
@@ -236,7 +236,7 @@ impl RaftEntry for LogEntry {
             leader_id: *log_id.committed_leader_id(),
             index: log_id.index(),
             body: Body::New(payload),
-            watcher: None,
+            observer: None,
         }
     }
 
@@ -314,7 +314,7 @@ impl fmt::Display for Proposal {
 
 /// The reason why an entry cannot be encoded as the next frame of the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PlaceError {
+pub(crate) enum EncodeEntryError {
     /// The term exceeds the range of leader epochs.
     #[error("term {0} exceeds the range of leader epochs")]
     Term(RaftTerm),

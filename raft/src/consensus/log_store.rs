@@ -31,7 +31,7 @@ use tokio::sync::oneshot;
 use self::truncated::TruncatedRecords;
 use crate::clock::ClusterClock;
 use crate::consensus::disk_full::Stalled;
-use crate::consensus::entry::{LogEntry, Payload, Place};
+use crate::consensus::entry::{AppendContext, LogEntry, Payload};
 use crate::consensus::progress::end_of;
 use crate::consensus::replica_log::ReplicaLog;
 use crate::consensus::storage_requests::{ask_writer, submit};
@@ -164,18 +164,18 @@ impl LogStore {
     }
 
     /// Encodes an entry as the next frame of the log.
-    fn place(&mut self, entry: LogEntry, now_ms: i64) -> io::Result<LogEntry> {
+    fn encode_next(&mut self, entry: LogEntry, now_ms: i64) -> io::Result<LogEntry> {
         let safe_end =
             self.shared.durable_end.load(Ordering::Acquire).min(self.shared.committed_end.load(Ordering::Acquire));
-        let place = Place {
+        let context = AppendContext {
             next_offset: self.end.next_offset,
             last_append_time_ms: self.end.last_append_time_ms,
             now_ms,
             safe_end: RaftIndex::new(safe_end),
         };
 
-        let entry = entry.unless_fenced(&self.shared.log.fence, place.next_offset);
-        let entry = entry.placed(self.shared.log.identity.seed(), place).map_err(io::Error::other)?;
+        let entry = entry.unless_fenced(&self.shared.log.fence, context.next_offset);
+        let entry = entry.encoded(self.shared.log.identity.seed(), context).map_err(io::Error::other)?;
         self.shared.log.history.note_entry(self.end.last_log_id, &entry);
         self.end.note(&entry);
         Ok(entry)
@@ -280,12 +280,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.shared.log.reader.expect_reads(is_leader || self.shared.log.is_read());
 
         let mut frames: Vec<Frame> = Vec::with_capacity(entries.len());
-        let mut watchers = Vec::new();
+        let mut observers = Vec::new();
         for entry in entries {
             let time_ms = entry.time_ms(&self.shared.clock);
-            let entry = self.place(entry, time_ms)?;
+            let entry = self.encode_next(entry, time_ms)?;
             frames.extend(entry.frame().cloned());
-            watchers.extend(entry.watcher().cloned());
+            observers.extend(entry.observer().cloned());
             self.shared.log.tail.lock().push(entry);
         }
 
@@ -300,15 +300,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let Some(append) = self.shared.log.stalls.join(Stalled { end_index, callback }) else { return Ok(()) };
 
         let shared = Arc::clone(&self.shared);
-        let watched = ObservedBatch::begin(watchers).map(Arc::new);
+        let observed = ObservedBatch::begin(observers).map(Arc::new);
         let written =
-            watched.clone().map(|watched| -> Box<dyn FnOnce() + Send> { Box::new(move || watched.written()) });
+            observed.clone().map(|observed| -> Box<dyn FnOnce() + Send> { Box::new(move || observed.written()) });
         let completion = Box::new(move |outcome: Result<_, AppendError>| match outcome {
             Ok(_) => {
                 shared.note_flushed(end_index, durability);
                 append.callback.io_completed(Ok(()));
-                if let Some(watched) = watched {
-                    watched.flushed(durability == Durability::Synced);
+                if let Some(observed) = observed {
+                    observed.flushed(durability == Durability::Synced);
                 }
             }
             Err(error) => shared.take_failed(append, error),

@@ -33,11 +33,11 @@ pub(crate) enum Health {
 pub(crate) struct SegmentRepair {
     health: watch::Sender<Health>,
     /// The damaged places, by their first offsets.
-    places: Mutex<BTreeMap<Offset, Place>>,
+    places: Mutex<BTreeMap<Offset, DamageSite>>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct DamageSite {
     index: RaftIndex,
     /// Set once a repair has failed.
     unrepaired: Option<DamagedRecords>,
@@ -91,7 +91,7 @@ impl SegmentRepair {
     pub(crate) fn note_damage(&self, offset: Offset, index: RaftIndex) -> bool {
         let mut places = self.places.lock();
         if places.len() < PLACES_MAX {
-            places.entry(offset).or_insert(Place { index, unrepaired: None });
+            places.entry(offset).or_insert(DamageSite { index, unrepaired: None });
         }
         let mut starts_repair = false;
         self.health.send_if_modified(|health| {

@@ -88,7 +88,7 @@ pub struct Group {
 
 struct Proposed {
     proposal: Proposal,
-    answer: WriteResponder<ClientWriteResult<TypeConfig>>,
+    responder: WriteResponder<ClientWriteResult<TypeConfig>>,
 }
 
 /// The part of a log that queues still need. Retention and compaction must keep it.
@@ -348,7 +348,7 @@ impl Group {
             let (sender, outcome) = oneshot::channel();
             let leadership = self.replica.leadership.clone();
             // The responder ignores a failed send, which only means that the caller has stopped waiting.
-            let answer = WriteResponder::new(move |outcome| {
+            let responder = WriteResponder::new(move |outcome| {
                 let changed = applied(outcome, &leadership).and_then(|applied| match applied.outcome {
                     Outcome::QueueChanged => Ok(applied.index),
                     // The change had no effect: the term changed before the append, or the change was based on another
@@ -357,7 +357,7 @@ impl Group {
                 });
                 drop(sender.send(changed));
             });
-            permit.send(Proposed { proposal, answer });
+            permit.send(Proposed { proposal, responder });
             outcome.await.unwrap_or(Err(ProduceError::Stopped))
         }
         .boxed()
@@ -417,8 +417,8 @@ impl Group {
 
         let (sender, outcome) = oneshot::channel();
         let leadership = self.replica.leadership.clone();
-        let answer = WriteResponder::new(move |outcome| drop(sender.send(applied(outcome, &leadership))));
-        permit.send(Proposed { proposal: Proposal::Transaction(entry.encode()), answer });
+        let responder = WriteResponder::new(move |outcome| drop(sender.send(applied(outcome, &leadership))));
+        permit.send(Proposed { proposal: Proposal::Transaction(entry.encode()), responder });
         match outcome.await.map_err(|_| ProduceError::Stopped)??.outcome {
             Outcome::Transaction(result) => result.map_err(ProduceError::Transaction),
             _ => Err(ProduceError::Stopped),
@@ -599,18 +599,18 @@ impl ReplicatedLog for Group {
     fn append_watched(
         &self,
         batch: RecordBatch,
-        watcher: Option<BatchObserver>,
+        observer: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
-        self.propose_batch(batch, None, watcher).boxed()
+        self.propose_batch(batch, None, observer).boxed()
     }
 
     fn append_if(
         &self,
         batch: RecordBatch,
         condition: AppendCondition,
-        watcher: Option<BatchObserver>,
+        observer: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
-        self.propose_batch(batch, Some(condition), watcher).boxed()
+        self.propose_batch(batch, Some(condition), observer).boxed()
     }
 
     fn full_voters_needed(&self) -> Option<Vec<BrokerId>> {
@@ -633,9 +633,9 @@ impl ReplicatedLog for Group {
         &self,
         begin: Begin,
         batch: RecordBatch,
-        watcher: Option<BatchObserver>,
+        observer: Option<BatchObserver>,
     ) -> BoxFuture<'_, Result<Pending, ProduceError>> {
-        self.propose_first_batch(begin, batch, watcher).boxed()
+        self.propose_first_batch(begin, batch, observer).boxed()
     }
 
     fn delete_records(&self, offset: Offset) -> BoxFuture<'_, Result<Offset, ProduceError>> {
@@ -680,9 +680,9 @@ impl fmt::Debug for Group {
 /// Proposes batches one after the other, which keeps their order.
 async fn propose_in_order(raft: RaftHandle, peers: Peers, mut proposals: mpsc::Receiver<Proposed>) {
     let mut lease = Lease::new(raft.clone(), peers);
-    while let Some(Proposed { proposal, answer }) = lease.keep_until(proposals.recv()).await {
+    while let Some(Proposed { proposal, responder }) = lease.keep_until(proposals.recv()).await {
         lease.renew().await;
-        if raft.client_write_ff(proposal, Some(answer)).await.is_err() {
+        if raft.client_write_ff(proposal, Some(responder)).await.is_err() {
             // The Raft group has stopped. Leaving the loop drops the queue, which fails the waiting callers.
             break;
         }

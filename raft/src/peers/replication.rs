@@ -240,7 +240,7 @@ impl Replication {
         let Some(append) = self.requests.ready.take() else { return };
         let has_entries = !append.entries.is_empty();
         let is_backlog = end_of(append.prev_log_id) < self.backlog_end;
-        let watched = ObservedBatch::begin(append.entries.iter().filter_map(LogEntry::watcher).cloned().collect());
+        let watched = ObservedBatch::begin(append.entries.iter().filter_map(LogEntry::observer).cloned().collect());
         let first_index = end_of(append.prev_log_id);
         let request = self.request(&append);
         let bytes = bytes_of(&request);

@@ -29,10 +29,10 @@ pub trait ObserveStages: fmt::Debug + Send + Sync {
 pub struct BatchObserver(Arc<dyn ObserveStages>);
 
 impl BatchObserver {
-    /// Creates an observer that reports to `watcher`.
+    /// Creates an observer that reports to `observer`.
     #[must_use]
-    pub fn new(watcher: Arc<dyn ObserveStages>) -> Self {
-        Self(watcher)
+    pub fn new(observer: Arc<dyn ObserveStages>) -> Self {
+        Self(observer)
     }
 }
 
@@ -47,7 +47,7 @@ impl Eq for BatchObserver {}
 /// The observers of batches that are processed together.
 #[derive(Debug)]
 pub(crate) struct ObservedBatch {
-    watchers: Vec<BatchObserver>,
+    observers: Vec<BatchObserver>,
     began_at: Instant,
     /// When the batches were written to the file. The storage thread sets it once.
     written_at: OnceLock<Instant>,
@@ -55,8 +55,8 @@ pub(crate) struct ObservedBatch {
 
 impl ObservedBatch {
     /// Starts timing the batches. Returns `None` if there are no observers.
-    pub(crate) fn begin(watchers: Vec<BatchObserver>) -> Option<Self> {
-        (!watchers.is_empty()).then(|| Self { watchers, began_at: Instant::now(), written_at: OnceLock::new() })
+    pub(crate) fn begin(observers: Vec<BatchObserver>) -> Option<Self> {
+        (!observers.is_empty()).then(|| Self { observers, began_at: Instant::now(), written_at: OnceLock::new() })
     }
 
     /// Records the time at which the batches were written. The observers are called later, so as not to delay the
@@ -81,6 +81,6 @@ impl ObservedBatch {
     }
 
     fn tell(&self, stage: Stage, began_at: Instant, ended_at: Instant) {
-        self.watchers.iter().for_each(|watcher| watcher.0.passed(stage, began_at, ended_at));
+        self.observers.iter().for_each(|observer| observer.0.passed(stage, began_at, ended_at));
     }
 }

@@ -33,20 +33,20 @@ struct InFlight {
     expected: Producer,
     /// The producer's batches in flight, oldest first. They complete in this order, except that a batch may be rejected
     /// before earlier ones complete.
-    batches: VecDeque<WaitedFor>,
+    batches: VecDeque<InFlightBatch>,
 }
 
 #[derive(Debug)]
-struct WaitedFor {
+struct InFlightBatch {
     epoch: ProducerEpoch,
     base_sequence: Sequence,
     /// The callers that retried this batch while it was in flight. They get the same outcome as the original.
-    repeats: Vec<Waiter>,
+    retries: Vec<Waiter>,
 }
 
 /// The producer and the sequence numbers of an idempotent batch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sequenced {
+pub(crate) struct BatchSequence {
     pub(crate) stamp: ProducerStamp,
     pub(crate) base_sequence: Sequence,
     pub(crate) offset_count: u32,
@@ -60,12 +60,12 @@ pub(crate) enum Decision {
     /// Do nothing. The batch is a retry of one that is still in flight, and its waiter will get the original's outcome.
     Wait,
     /// The batch is a retry of a committed one. Return the offset of the original.
-    Repeat(ProducedBatch),
+    Duplicate(ProducedBatch),
     /// Reject the batch with this error.
     Refuse(ProduceError),
 }
 
-impl Sequenced {
+impl BatchSequence {
     /// Reads the batch header; `None` if the producer is not idempotent.
     pub(crate) fn of(batch: &RecordBatch) -> Option<Self> {
         let header = batch.header();
@@ -75,8 +75,8 @@ impl Sequenced {
     }
 }
 
-impl WaitedFor {
-    fn is(&self, batch: Sequenced) -> bool {
+impl InFlightBatch {
+    fn is(&self, batch: BatchSequence) -> bool {
         self.epoch == batch.stamp.epoch && self.base_sequence == batch.base_sequence
     }
 }
@@ -92,12 +92,12 @@ impl Sequencer {
     }
 
     /// Checks the sequence number of a batch, assuming that all batches in flight will be committed before it.
-    pub(crate) fn judge(&mut self, batch: Sequenced, waiter: Waiter) -> Decision {
+    pub(crate) fn check(&mut self, batch: BatchSequence, waiter: Waiter) -> Decision {
         if self.is_draining {
             return Decision::Refuse(ProduceError::Behind);
         }
 
-        let Sequenced { stamp, base_sequence, offset_count } = batch;
+        let BatchSequence { stamp, base_sequence, offset_count } = batch;
         if !self.knows(stamp.id) && !self.first_batches.admit(stamp, base_sequence) {
             return Decision::Refuse(ProduceError::Behind);
         }
@@ -112,15 +112,15 @@ impl Sequencer {
                 let retried = self
                     .in_flight
                     .get_mut(&stamp.id)
-                    .and_then(|in_flight| in_flight.batches.iter_mut().find(|waited_for| waited_for.is(batch)));
+                    .and_then(|in_flight| in_flight.batches.iter_mut().find(|pending| pending.is(batch)));
                 match retried {
-                    Some(waited_for) => {
-                        waited_for.repeats.push(waiter);
+                    Some(pending) => {
+                        pending.retries.push(waiter);
                         Decision::Wait
                     }
                     // The retried batch is not in flight, so look up its offset among the committed batches.
                     None => match self.committed.check(&stamp, offset_count) {
-                        Ok(Verdict::Repeat(known)) => Decision::Repeat(known),
+                        Ok(Verdict::Repeat(known)) => Decision::Duplicate(known),
                         Err(error @ SequenceError::Old { .. }) => Decision::Refuse(ProduceError::Sequence(error)),
                         _ => Decision::Refuse(ProduceError::Behind),
                     },
@@ -137,7 +137,7 @@ impl Sequencer {
                 in_flight
                     .expected
                     .note(stamp.epoch, ProducedBatch { base_sequence, offset_count, base_offset: Offset::ZERO });
-                in_flight.batches.push_back(WaitedFor { epoch: stamp.epoch, base_sequence, repeats: Vec::new() });
+                in_flight.batches.push_back(InFlightBatch { epoch: stamp.epoch, base_sequence, retries: Vec::new() });
                 Decision::Propose(waiter)
             }
         }
@@ -145,8 +145,8 @@ impl Sequencer {
 
     /// Rejects the first attempt of an unknown producer to start above sequence 0, because the batch may have overtaken
     /// earlier ones. The producer then retries, starting with its oldest batch.
-    pub(crate) fn check_oldest(&mut self, batch: Sequenced, leader_epoch: LeaderEpoch) -> Result<(), ProduceError> {
-        let Sequenced { stamp, base_sequence, .. } = batch;
+    pub(crate) fn check_oldest(&mut self, batch: BatchSequence, leader_epoch: LeaderEpoch) -> Result<(), ProduceError> {
+        let BatchSequence { stamp, base_sequence, .. } = batch;
         if !self.knows(stamp.id) && self.first_batches.ask_for_retry(stamp, base_sequence, leader_epoch) {
             return Err(ProduceError::UnknownProducer);
         }
@@ -182,21 +182,21 @@ impl Sequencer {
     }
 
     /// Records the outcome of a proposed batch. Returns the callers that retried it, which must get the same outcome.
-    pub(crate) fn answered(&mut self, batch: Sequenced, is_committed: bool) -> Vec<Waiter> {
+    pub(crate) fn answered(&mut self, batch: BatchSequence, is_committed: bool) -> Vec<Waiter> {
         let id = batch.stamp.id;
         if !is_committed && self.committed.get(id).is_none() {
             self.first_batches.note_rejected(batch.stamp, batch.base_sequence);
         }
 
         let Some(in_flight) = self.in_flight.get_mut(&id) else { return Vec::new() };
-        let place = in_flight.batches.iter().position(|waited_for| waited_for.is(batch));
-        let repeats = place.and_then(|place| in_flight.batches.remove(place)).map(|waited_for| waited_for.repeats);
+        let index = in_flight.batches.iter().position(|pending| pending.is(batch));
+        let retries = index.and_then(|index| in_flight.batches.remove(index)).map(|pending| pending.retries);
         if in_flight.batches.is_empty() {
             self.in_flight.remove(&id);
         }
 
         self.is_draining = (self.is_draining || !is_committed) && !self.in_flight.is_empty();
-        repeats.unwrap_or_default()
+        retries.unwrap_or_default()
     }
 }
 
@@ -204,10 +204,10 @@ impl Sequencer {
 mod tests {
     use super::*;
 
-    fn batch(base_sequence: u32) -> Sequenced {
+    fn batch(base_sequence: u32) -> BatchSequence {
         let base_sequence = Sequence::new(base_sequence);
         let (id, epoch) = (ProducerId::new(1), ProducerEpoch::new(0));
-        Sequenced {
+        BatchSequence {
             stamp: ProducerStamp { id, epoch, base_sequence: Some(base_sequence) },
             base_sequence,
             offset_count: 1,
@@ -215,7 +215,7 @@ mod tests {
     }
 
     fn is_taken(sequencer: &mut Sequencer, base_sequence: u32) -> bool {
-        matches!(sequencer.judge(batch(base_sequence), oneshot::channel().0), Decision::Propose(_))
+        matches!(sequencer.check(batch(base_sequence), oneshot::channel().0), Decision::Propose(_))
     }
 
     #[test]
@@ -225,8 +225,8 @@ mod tests {
         let stored = ProducedBatch { base_sequence: Sequence::new(0), offset_count: 1, base_offset: Offset::new(7) };
         sequencer.apply(&batch(0).stamp, stored, RaftIndex::new(9), 0);
         sequencer.answered(batch(0), true);
-        let repeated = sequencer.judge(batch(0), oneshot::channel().0);
-        assert!(matches!(repeated, Decision::Repeat(known) if known == stored), "{repeated:?}");
+        let repeated = sequencer.check(batch(0), oneshot::channel().0);
+        assert!(matches!(repeated, Decision::Duplicate(known) if known == stored), "{repeated:?}");
     }
 
     #[test]
@@ -244,7 +244,7 @@ mod tests {
     fn batch_in_flight_never_counts_as_stored() {
         let mut sequencer = Sequencer::default();
         assert!((0..40).all(|sequence| is_taken(&mut sequencer, sequence)));
-        let repeated = sequencer.judge(batch(0), oneshot::channel().0);
+        let repeated = sequencer.check(batch(0), oneshot::channel().0);
         assert!(matches!(repeated, Decision::Wait), "{repeated:?}");
     }
 
@@ -254,7 +254,7 @@ mod tests {
         let mut later = batch(0);
         later.stamp.epoch = ProducerEpoch::new(1);
         for batch in [batch(0), later, later] {
-            sequencer.judge(batch, oneshot::channel().0);
+            sequencer.check(batch, oneshot::channel().0);
         }
         assert_eq!(sequencer.answered(batch(0), true).len(), 0);
         assert_eq!(sequencer.answered(later, false).len(), 1);

@@ -36,7 +36,7 @@ impl LogStore {
         let members = Membership::new_with_defaults(vec![initial_voters.clone()], []);
         let entry = LogEntry::new(log_id(RaftTerm::new(0), RaftIndex::ZERO), Payload::Membership(members));
         // Use 0 as the append time, because every initial voter must write an identical entry.
-        let entry = self.place(entry, 0)?;
+        let entry = self.encode_next(entry, 0)?;
         self.append_own(&entry).await
     }
 
@@ -77,8 +77,8 @@ impl LogStore {
         let term = if self.shared.log.identity == METADATA_LOG { recovery_term(last_term) } else { last_term + 1 };
         self.save_vote(&Vote::new(term, me)).await?;
         let members = Membership::new_with_defaults(vec![BTreeSet::from([me])], []);
-        let place = log_id(RaftTerm::new(term), RaftIndex::new(self.end.next_index));
-        let entry = self.place(LogEntry::new(place, Payload::Membership(members)), self.shared.clock.now_ms())?;
+        let id = log_id(RaftTerm::new(term), RaftIndex::new(self.end.next_index));
+        let entry = self.encode_next(LogEntry::new(id, Payload::Membership(members)), self.shared.clock.now_ms())?;
         self.append_own(&entry).await
     }
 

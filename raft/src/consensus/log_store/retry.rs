@@ -21,9 +21,9 @@ impl SharedStore {
         let stalls = &self.log.stalls;
         let mut waiting = stalls.waiting.lock();
         let was_stalled = waiting.is_stalled;
-        let is_passing = self.note_cause(&error);
+        let is_transient = self.note_cause(&error);
         match error {
-            error if is_passing && !was_stalled => {
+            error if is_transient && !was_stalled => {
                 stalls.set_stalled(&mut waiting, true);
                 waiting.appends.push(append);
                 match error {
@@ -34,10 +34,10 @@ impl SharedStore {
                 }
                 self.runtime.spawn(try_again(Arc::downgrade(self)).boxed());
             }
-            error if was_stalled && (is_passing || matches!(error, AppendError::Chain { .. })) => {
+            error if was_stalled && (is_transient || matches!(error, AppendError::Chain { .. })) => {
                 // Keep the queue in log order: later appends may have been queued while this one was still in flight.
-                let place = waiting.appends.partition_point(|other| other.end_index < append.end_index);
-                waiting.appends.insert(place, append);
+                let position = waiting.appends.partition_point(|other| other.end_index < append.end_index);
+                waiting.appends.insert(position, append);
             }
             error => {
                 drop(waiting);
@@ -62,10 +62,10 @@ impl SharedStore {
     /// the journal has already recorded the purge, and the group need not wait.
     pub(super) async fn delete_purged(self: &Arc<Self>, start: RaftIndex) -> io::Result<()> {
         let advance = move |writer: &mut LogWriter| writer.advance_start(Offset::ZERO, start);
-        let is_passing =
+        let is_transient =
             |outcome: &_| matches!(outcome, Err(WriteError::DiskFull { .. } | WriteError::Shortage { .. }));
         let outcome = ask_writer(&self.log.handle, advance).await?;
-        if !is_passing(&outcome) {
+        if !is_transient(&outcome) {
             return outcome.map_err(io::Error::other);
         }
 
@@ -75,7 +75,7 @@ impl SharedStore {
                 sleep(RETRY).await;
                 let Some(store) = store.upgrade() else { return };
                 // Any other failure has poisoned or closed the log, which the next append reports.
-                if !ask_writer(&store.log.handle, advance).await.is_ok_and(|outcome| is_passing(&outcome)) {
+                if !ask_writer(&store.log.handle, advance).await.is_ok_and(|outcome| is_transient(&outcome)) {
                     return;
                 }
             }

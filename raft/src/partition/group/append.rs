@@ -17,7 +17,7 @@ use crate::producers::{SequenceError, Verdict};
 use crate::replica::applied;
 use crate::replicated_log::batch_observer::BatchObserver;
 use crate::replicated_log::{AppendCondition, AppendedBatch, Pending, ProduceError};
-use crate::state_machine::sequencer::{Decision, Sequenced, Sequencer};
+use crate::state_machine::sequencer::{BatchSequence, Decision, Sequencer};
 
 impl Group {
     /// Queues a batch for Raft. The batch of an idempotent producer must first pass the sequence check.
@@ -25,7 +25,7 @@ impl Group {
         &self,
         batch: RecordBatch,
         condition: Option<AppendCondition>,
-        watcher: Option<BatchObserver>,
+        observer: Option<BatchObserver>,
     ) -> Result<Pending, ProduceError> {
         self.check_records()?;
         let permit = self.proposals.reserve().await.map_err(|_| ProduceError::Stopped)?;
@@ -33,29 +33,29 @@ impl Group {
 
         let (waiter, pending) = oneshot::channel();
         let expected = if let Some(AppendCondition::AtOffset(offset)) = condition { Some(offset) } else { None };
-        let Some(sequenced) = Sequenced::of(&batch) else {
-            let proposal = Proposal::Batch(batch, None, watcher, expected);
-            permit.send(Proposed { proposal, answer: self.answer(None, expected, waiter) });
+        let Some(sequence) = BatchSequence::of(&batch) else {
+            let proposal = Proposal::Batch(batch, None, observer, expected);
+            permit.send(Proposed { proposal, responder: self.responder(None, expected, waiter) });
             return Ok(Pending(pending));
         };
         if !batch.header().is_transactional() {
-            self.check_outside_transaction(sequenced.stamp)?;
+            self.check_outside_transaction(sequence.stamp)?;
         }
 
         // Hold the lock until the batch is queued, so that batches are queued in the order of their checks.
         let mut sequencer = self.partition.sequencer();
         if let Some(condition) = condition {
-            self.check_condition(&mut sequencer, sequenced, condition, leadership.epoch)?;
+            self.check_condition(&mut sequencer, sequence, condition, leadership.epoch)?;
         }
-        match sequencer.judge(sequenced, waiter) {
+        match sequencer.check(sequence, waiter) {
             Decision::Propose(waiter) => {
                 let ticket = self.replica.log.fence.ticket(RaftTerm::new(leadership.epoch.get().into()));
-                let answer = self.answer(Some(sequenced), expected, waiter);
-                permit.send(Proposed { proposal: Proposal::Batch(batch, Some(ticket), watcher, expected), answer });
+                let responder = self.responder(Some(sequence), expected, waiter);
+                permit.send(Proposed { proposal: Proposal::Batch(batch, Some(ticket), observer, expected), responder });
                 Ok(Pending(pending))
             }
             Decision::Wait => Ok(Pending(pending)),
-            Decision::Repeat(known) => {
+            Decision::Duplicate(known) => {
                 Ok(Pending::done(Ok(AppendedBatch { base_offset: known.base_offset, is_duplicate: true })))
             }
             Decision::Refuse(error) => Err(error),
@@ -67,10 +67,10 @@ impl Group {
         &self,
         begin: Begin,
         batch: RecordBatch,
-        watcher: Option<BatchObserver>,
+        observer: Option<BatchObserver>,
     ) -> Result<Pending, ProduceError> {
         self.check_records()?;
-        let sequenced = Sequenced::of(&batch).ok_or(ProduceError::Transaction(TransactionError::NotOpen))?;
+        let sequence = BatchSequence::of(&batch).ok_or(ProduceError::Transaction(TransactionError::NotOpen))?;
         let permits = self.proposals.reserve_many(2).await.map_err(|_| ProduceError::Stopped)?;
         let leadership = self.replica.accepting()?;
         self.check_aborted_count()?;
@@ -82,11 +82,11 @@ impl Group {
             // The `Begin` and the batch are queued under one lock, so that a rejection of the `Begin` invalidates the
             // ticket of the batch.
             let mut sequencer = self.partition.sequencer();
-            self.check_condition(&mut sequencer, sequenced, AppendCondition::StartsAtZero, leadership.epoch)?;
-            let waiter = match sequencer.judge(sequenced, waiter) {
+            self.check_condition(&mut sequencer, sequence, AppendCondition::StartsAtZero, leadership.epoch)?;
+            let waiter = match sequencer.check(sequence, waiter) {
                 Decision::Propose(waiter) => waiter,
                 Decision::Wait => return Ok(Pending(pending)),
-                Decision::Repeat(known) => {
+                Decision::Duplicate(known) => {
                     return Ok(Pending::done(Ok(AppendedBatch { base_offset: known.base_offset, is_duplicate: true })));
                 }
                 Decision::Refuse(error) => return Err(error),
@@ -96,11 +96,11 @@ impl Group {
             let proposals = [
                 Proposed {
                     proposal: Proposal::Transaction(LedgerEntry::Begin(begin).encode()),
-                    answer: self.answer_begin(begin_waiter),
+                    responder: self.begin_responder(begin_waiter),
                 },
                 Proposed {
-                    proposal: Proposal::Batch(batch, Some(ticket), watcher, None),
-                    answer: self.answer(Some(sequenced), None, waiter),
+                    proposal: Proposal::Batch(batch, Some(ticket), observer, None),
+                    responder: self.responder(Some(sequence), None, waiter),
                 },
             ];
             permits.zip(proposals).for_each(|(permit, proposed)| permit.send(proposed));
@@ -116,7 +116,7 @@ impl Group {
 
     /// Creates the responder of a `Begin` that is proposed together with a batch. It reports only a rejection by the
     /// ledger, because the responder of the batch reports all other failures.
-    fn answer_begin(
+    fn begin_responder(
         &self,
         waiter: oneshot::Sender<Option<TransactionError>>,
     ) -> WriteResponder<ClientWriteResult<TypeConfig>> {
@@ -161,7 +161,7 @@ impl Group {
     fn check_condition(
         &self,
         sequencer: &mut Sequencer,
-        batch: Sequenced,
+        batch: BatchSequence,
         condition: AppendCondition,
         leader_epoch: LeaderEpoch,
     ) -> Result<(), ProduceError> {
@@ -183,9 +183,9 @@ impl Group {
     }
 
     /// Creates the responder that reports the outcome of a batch.
-    pub(super) fn answer(
+    pub(super) fn responder(
         &self,
-        batch: Option<Sequenced>,
+        batch: Option<BatchSequence>,
         expected: Option<Offset>,
         waiter: oneshot::Sender<Result<AppendedBatch, ProduceError>>,
     ) -> WriteResponder<ClientWriteResult<TypeConfig>> {
@@ -209,11 +209,11 @@ impl Group {
                 if outcome.is_err() {
                     log.fence.refuse();
                 }
-                let repeats = sequencer.answered(batch, outcome.is_ok());
+                let retries = sequencer.answered(batch, outcome.is_ok());
                 drop(sequencer);
                 let repeated = outcome.clone().map(|appended| AppendedBatch { is_duplicate: true, ..appended });
                 // A send fails only if the caller has stopped waiting, so the results are ignored.
-                repeats.into_iter().for_each(|repeat| drop(repeat.send(repeated.clone())));
+                retries.into_iter().for_each(|retry| drop(retry.send(repeated.clone())));
             }
 
             drop(waiter.send(outcome));
@@ -234,8 +234,8 @@ impl Group {
         self.replica.accepting()?;
 
         let (waiter, pending) = oneshot::channel();
-        let answer = self.answer(None, Some(batch.header().base_offset()), waiter);
-        permit.send(Proposed { proposal: Proposal::Copy(batch, RaftTerm::new(epoch.get().into())), answer });
+        let responder = self.responder(None, Some(batch.header().base_offset()), waiter);
+        permit.send(Proposed { proposal: Proposal::Copy(batch, RaftTerm::new(epoch.get().into())), responder });
         Ok(Pending(pending))
     }
 

@@ -213,14 +213,14 @@ pub(crate) fn parse(bytes: Bytes) -> Result<RecordBatch, Refusal> {
     RecordBatch::parse(bytes).map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))
 }
 
-/// Validates a batch and appends it after all earlier ones. `watcher` observes its progress.
+/// Validates a batch and appends it after all earlier ones. `observer` observes its progress.
 pub(crate) async fn append(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
     batch: RecordBatch,
     terms: Option<Box<Terms>>,
     encoder: Encoder,
-    watcher: Option<BatchObserver>,
+    observer: Option<BatchObserver>,
 ) -> Result<Pending, Refusal> {
     // Check leadership first: that is cheap, and avoids validating a batch that this broker cannot append.
     let leadership = *partition.log().leadership().borrow();
@@ -273,13 +273,13 @@ pub(crate) async fn append(
         Remaining::Once(id) => {
             return Box::pin(once::append(plane, partition, id, batch)).await.map_err(Refusal::Terms);
         }
-        Remaining::Begin(begin) => log.begin_with(begin, batch, watcher),
-        Remaining::Condition(condition) => log.append_if(batch, condition, watcher),
+        Remaining::Begin(begin) => log.begin_with(begin, batch, observer),
+        Remaining::Condition(condition) => log.append_if(batch, condition, observer),
         // When a batch succeeds, librdkafka assumes that all earlier ones have too, so a batch must not overtake them.
         Remaining::Nothing if encoder == (Encoder::Kafka { retries_safely: true }) => {
-            log.append_if(batch, AppendCondition::StartsAtOldest, watcher)
+            log.append_if(batch, AppendCondition::StartsAtOldest, observer)
         }
-        Remaining::Nothing => log.append_watched(batch, watcher),
+        Remaining::Nothing => log.append_watched(batch, observer),
     };
     appended.await.map_err(Refusal::Log)
 }

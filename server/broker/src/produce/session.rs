@@ -324,8 +324,8 @@ impl ProduceSession {
                     let plane = Arc::clone(&self.plane);
                     let encoder = self.encoder;
                     let append = async move {
-                        let watcher = pending.info.trace.as_ref().map(|trace| BatchObserver::new(trace.share()));
-                        let append = admission::append(&plane, &pending.hosted, batch, terms, encoder, watcher);
+                        let observer = pending.info.trace.as_ref().map(|trace| BatchObserver::new(trace.share()));
+                        let append = admission::append(&plane, &pending.hosted, batch, terms, encoder, observer);
                         let appended = timeout_at(pending.info.deadline, append).await;
                         Step::Appended(pending, appended.unwrap_or(Err(Refusal::OutOfTime)))
                     };
