@@ -41,12 +41,12 @@ pub(super) struct Target {
     pub(super) filter: Option<Arc<Filter>>,
 }
 
-/// Parses the command at index `place` of its request.
-pub(super) fn command(place: usize, command: v1::FetchCommand) -> Result<(u32, Command), StreamError> {
+/// Parses the command at `index` in its request.
+pub(super) fn command(index: usize, command: v1::FetchCommand) -> Result<(u32, Command), StreamError> {
     use v1::fetch_command::Command as Wire;
-    let parsed = match command.command.ok_or(StreamError::NoCommand { place })? {
-        Wire::Open(open) => read_open(place, open),
-        Wire::Seek(seek) => read_seek(place, seek),
+    let parsed = match command.command.ok_or(StreamError::NoCommand { index })? {
+        Wire::Open(open) => read_open(index, open),
+        Wire::Seek(seek) => read_seek(index, seek),
         Wire::Pause(v1::FetchPause {}) => Command::Pause,
         Wire::Resume(v1::FetchResume {}) => Command::Resume,
         Wire::Close(v1::FetchClose {}) => Command::Close,
@@ -54,8 +54,8 @@ pub(super) fn command(place: usize, command: v1::FetchCommand) -> Result<(u32, C
     Ok((command.fetch_id, parsed))
 }
 
-fn read_open(place: usize, open: v1::FetchOpen) -> Command {
-    let path = format!("commands[{place}].open");
+fn read_open(index: usize, open: v1::FetchOpen) -> Command {
+    let path = format!("commands[{index}].open");
     let mut start = start(&path, open.generation, open.end_offset, || {
         let topic = TopicSelector::from_field(open.topic.as_ref())?;
         let isolation = IsolationLevel::from_field(open.isolation_level)?;
@@ -77,8 +77,8 @@ fn read_open(place: usize, open: v1::FetchOpen) -> Command {
     Command::Open { start, is_paused: open.paused }
 }
 
-fn read_seek(place: usize, seek: v1::FetchSeek) -> Command {
-    Command::Seek(start(&format!("commands[{place}].seek"), seek.generation, seek.end_offset, || {
+fn read_seek(index: usize, seek: v1::FetchSeek) -> Command {
+    Command::Seek(start(&format!("commands[{index}].seek"), seek.generation, seek.end_offset, || {
         // A `seek` inherits its partition, `from_follower`, isolation and filter from the `open`, so these are placeholders.
         let position = Position::try_from(seek.position)?;
         Ok(Target {

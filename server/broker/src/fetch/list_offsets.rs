@@ -57,7 +57,7 @@ pub async fn list_offsets(
 type Confirmed = BTreeMap<LogIdentity, OnceCell<Result<Offset, Box<v1::Error>>>>;
 
 /// A validated query. This broker has a replica of its partition.
-struct Asked {
+struct Query {
     partition: Arc<HostedPartition>,
     position: Position,
     reader: Option<Offset>,
@@ -68,14 +68,14 @@ fn read(
     access: &Access,
     place: usize,
     query: v1::ListOffsetsQuery,
-) -> Result<Asked, Box<v1::Error>> {
+) -> Result<Query, Box<v1::Error>> {
     let fields = || -> Result<_, FieldError> {
         let reader = query.reader_offset.map(|reader| offset("reader_offset", reader)).transpose()?;
         Ok((TopicSelector::from_field(query.topic.as_ref())?, Position::try_from(query.place)?, reader))
     };
     let (topic, position, reader) =
         fields().map_err(|error| Box::new(error.into_error(&format!("queries[{place}]"))))?;
-    Ok(Asked {
+    Ok(Query {
         partition: find::<DescribeTopic>(plane, access, &topic, PartitionId::new(query.partition))?.0,
         position,
         reader,
@@ -84,7 +84,7 @@ fn read(
 
 async fn list(
     plane: &DataPlane,
-    asked: &Asked,
+    asked: &Query,
     isolation: IsolationLevel,
     confirmed: &Confirmed,
 ) -> Result<v1::ListedOffset, Box<v1::Error>> {

@@ -50,7 +50,7 @@ struct RecordsSession {
     /// Batches read from the log and not decoded yet. The first one may begin below `position`.
     batches: VecDeque<RecordBatch>,
     /// The unsent records of the batch that is being decoded. They precede those in `batches`.
-    records: Option<Rest>,
+    records: Option<UnsentRecords>,
     /// A record that did not fit into the previous response.
     held: Option<v1::Record>,
     /// An error to report once all earlier records have been sent.
@@ -59,7 +59,7 @@ struct RecordsSession {
 }
 
 /// The unsent records of a batch.
-struct Rest {
+struct UnsentRecords {
     records: Records,
     timestamp_type: TimestampType,
     /// The offset after the batch. It cannot be derived from the records, as compaction may have removed the last ones.
@@ -280,7 +280,7 @@ impl RecordsSession {
                 let timestamp_type = header.attributes().timestamp_type();
                 let records = batch.records(self.partition.decode_limits());
                 let records = records.map_err(|error| unreadable(header.base_offset(), &error))?;
-                self.records = Some(Rest { records, timestamp_type, next_offset: header.next_offset() });
+                self.records = Some(UnsentRecords { records, timestamp_type, next_offset: header.next_offset() });
                 continue;
             };
 

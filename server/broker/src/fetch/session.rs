@@ -147,19 +147,19 @@ impl FetchSession {
             let handled = tokio::select! {
                 biased;
                 request = self.requests.next(), if !self.state.has_deferred() => match request {
-                    Some(Ok(request)) => self.take(request),
+                    Some(Ok(request)) => self.handle_request(request),
                     Some(Err(status)) => return Some(Err(status)),
                     // The client has closed its side.
                     None => return None,
                 },
                 () = ended(&mut self.ending) => return Some(Err(reply_error::shutting_down())),
-                Some(event) = self.events.next(), if !self.events.is_empty() => self.on(event),
+                Some(event) = self.events.next(), if !self.events.is_empty() => self.handle_event(event),
                 () = ready(()), if !may_wait => {
                     may_wait = true;
                     Ok(())
                 }
             };
-            if let Err(error) = handled.and_then(|()| self.settle()) {
+            if let Err(error) = handled.and_then(|()| self.run_ready_work()) {
                 return Some(Err(error.to_error()));
             }
             if let Some(response) = self.outgoing.take() {
@@ -170,13 +170,13 @@ impl FetchSession {
 
     /// Handles completed operations and starts further reads. Stops when a response is full, or when all remaining work
     /// would have to wait.
-    fn settle(&mut self) -> Result<(), StreamError> {
+    fn run_ready_work(&mut self) -> Result<(), StreamError> {
         while !self.outgoing.is_full() {
             if self.cold_turns.has_waiting() {
                 self.admit_cold_reads();
             }
             if let Some(Some(event)) = self.events.next().now_or_never() {
-                self.on(event)?;
+                self.handle_event(event)?;
             } else if let Some(read) = self.state.next_read() {
                 self.read(read)?;
             } else {
@@ -187,23 +187,23 @@ impl FetchSession {
     }
 
     /// Handles one request: adds the byte credit that it grants, and executes its commands.
-    fn take(&mut self, request: v1::FetchRequest) -> Result<(), StreamError> {
+    fn handle_request(&mut self, request: v1::FetchRequest) -> Result<(), StreamError> {
         self.state.grant(request.credit_bytes)?;
         if request.commands.len() > COMMANDS_MAX {
             return Err(StreamError::Commands { count: request.commands.len() });
         }
 
-        for (place, wire) in request.commands.into_iter().enumerate() {
-            let (fetch_id, command) = command(place, wire)?;
+        for (index, wire) in request.commands.into_iter().enumerate() {
+            let (fetch_id, command) = command(index, wire)?;
             let mut out = Decisions::default();
             self.state.command(fetch_id, command, &mut out)?;
-            self.carry_out(out);
+            self.execute(out);
         }
         Ok(())
     }
 
     /// Reports a completed operation to the state, and executes the resulting decisions.
-    fn on(&mut self, event: Option<Event>) -> Result<(), StreamError> {
+    fn handle_event(&mut self, event: Option<Event>) -> Result<(), StreamError> {
         let mut out = Decisions::default();
         match event {
             // A future that watched a partition was cancelled, so there is nothing to handle.
@@ -230,11 +230,11 @@ impl FetchSession {
             }
             Some(Event::Ended { fetch_id, error }) => self.state.fail(fetch_id, *error, &mut out)?,
         }
-        self.carry_out(out);
+        self.execute(out);
         Ok(())
     }
 
-    fn carry_out(&mut self, out: Decisions) {
+    fn execute(&mut self, out: Decisions) {
         for fetch_id in out.closed {
             self.forget(fetch_id);
         }
@@ -356,7 +356,7 @@ impl FetchSession {
     fn read(&mut self, read: Read) -> Result<(), StreamError> {
         let Read { fetch_id, token, .. } = read;
         let Some(open) = self.open.get_mut(&fetch_id) else {
-            return self.on(Some(Event::Read { fetch_id, token, found: Err(locate::ending()), place: None }));
+            return self.handle_event(Some(Event::Read { fetch_id, token, found: Err(locate::ending()), place: None }));
         };
 
         let place = open.place.take().filter(|place| place.offset() == read.from);
@@ -371,7 +371,7 @@ impl FetchSession {
 
         if let Some(found) = batches.try_now(&self.plane, &open.partition, &mut place) {
             self.cold_turns.end(fetch_id);
-            return self.on(Some(Event::Read { fetch_id, token, found: Ok(found), place: Some(place) }));
+            return self.handle_event(Some(Event::Read { fetch_id, token, found: Ok(found), place: Some(place) }));
         }
 
         let partition = Arc::clone(&open.partition);
@@ -422,7 +422,7 @@ impl FetchSession {
         for fetch_id in self.cold_turns.admit(turns_max, |fetch_id| self.state.is_readable(fetch_id)) {
             self.state.admit_read(fetch_id, &mut out);
         }
-        self.carry_out(out);
+        self.execute(out);
     }
 
     fn allowance(&mut self) -> Allowance {

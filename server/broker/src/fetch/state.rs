@@ -226,7 +226,7 @@ impl FetchState {
                 });
                 let opened = opened(&located);
                 out.items.push(item(fetch_id, partition.generation, v1::fetch_item::Item::Opened(opened)));
-                self.go_on(fetch_id, out);
+                self.advance(fetch_id, out);
             }
         }
 
@@ -241,7 +241,7 @@ impl FetchState {
         if let Some(reading) = self.reading(fetch_id, token) {
             reading.is_watched = false;
             reading.readable_end = reading.readable_end.max(readable_end);
-            self.go_on(fetch_id, out);
+            self.advance(fetch_id, out);
         }
     }
 
@@ -288,7 +288,7 @@ impl FetchState {
     /// Queues a partition again after its download.
     pub(super) fn resume_read(&mut self, fetch_id: u32, token: Token, out: &mut Decisions) {
         if self.reading(fetch_id, token).is_some() {
-            self.go_on(fetch_id, out);
+            self.advance(fetch_id, out);
         }
     }
 
@@ -335,7 +335,7 @@ impl FetchState {
         if !found.batches.is_empty() || found.is_filtered {
             self.push(fetch_id, found, out);
         }
-        self.go_on(fetch_id, out);
+        self.advance(fetch_id, out);
     }
 
     fn open(&mut self, fetch_id: u32, start: Start, is_paused: bool, out: &mut Decisions) {
@@ -375,7 +375,7 @@ impl FetchState {
 
     /// Decides the next step for a partition: queue it for a read, wait for new records, or close it at the requested
     /// end offset.
-    fn go_on(&mut self, fetch_id: u32, out: &mut Decisions) {
+    fn advance(&mut self, fetch_id: u32, out: &mut Decisions) {
         let Some(partition) = self.partitions.get_mut(&fetch_id) else { return };
         let Phase::Reading(reading) = &partition.phase else { return };
         if reading.end.is_some_and(|end| reading.position >= end) {

@@ -8,7 +8,7 @@ pub(super) enum StreamError {
     /// The client granted more bytes of credit than a stream may hold.
     Credit { balance: i64, credit_bytes: u32 },
     /// The command is missing or unknown.
-    NoCommand { place: usize },
+    NoCommand { index: usize },
     /// The `fetch_id` is in use.
     AlreadyOpen { fetch_id: u32 },
     /// A request has too many commands.
@@ -27,8 +27,8 @@ impl StreamError {
                 let allowed = u64::from(i32::MAX.unsigned_abs());
                 reply_error::passed_limit(message, reply_error::limit("balance_bytes_max", allowed, actual, false))
             }
-            Self::NoCommand { place } => {
-                reply_error::invalid_request("command is missing", Some(format!("commands[{place}].command")))
+            Self::NoCommand { index } => {
+                reply_error::invalid_request("command is missing", Some(format!("commands[{index}].command")))
             }
             Self::AlreadyOpen { fetch_id } => {
                 reply_error::invalid_request(format!("fetch_id {fetch_id} is open already"), None)

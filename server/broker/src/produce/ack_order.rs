@@ -31,8 +31,8 @@ impl<T> AckOrder<T> {
 
     /// Sets the result of a ticket. Only the first result counts.
     pub(super) fn settle(&mut self, ticket: Ticket, answer: T) {
-        let place = ticket.0.checked_sub(self.first).and_then(|place| usize::try_from(place).ok());
-        if let Some(slot) = place.and_then(|place| self.slots.get_mut(place)) {
+        let index = ticket.0.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
+        if let Some(slot) = index.and_then(|index| self.slots.get_mut(index)) {
             slot.get_or_insert(answer);
         }
     }
@@ -61,17 +61,17 @@ mod tests {
         #[test]
         fn results_are_returned_once_and_in_order(count in 0..40_usize, seed: u64) {
             let mut order = AckOrder::default();
-            let mut unsettled: Vec<(usize, Ticket)> = (0..count).map(|place| (place, order.push())).collect();
+            let mut unsettled: Vec<(usize, Ticket)> = (0..count).map(|index| (index, order.push())).collect();
             let (mut seed, mut left) = (seed, Vec::new());
             while !unsettled.is_empty() {
                 seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 let chosen = usize::try_from(seed >> 33).unwrap() % unsettled.len();
-                let (place, ticket) = unsettled.swap_remove(chosen);
-                order.settle(ticket, place);
+                let (index, ticket) = unsettled.swap_remove(chosen);
+                order.settle(ticket, index);
                 order.settle(ticket, usize::MAX);
                 left.extend(std::iter::from_fn(|| order.pop()));
                 // All results before the first unfinished operation must have been returned, and no others.
-                let first_unknown = unsettled.iter().map(|(place, _)| *place).min().unwrap_or(count);
+                let first_unknown = unsettled.iter().map(|(index, _)| *index).min().unwrap_or(count);
                 prop_assert_eq!(left.len(), first_unknown);
             }
             prop_assert!(order.is_empty());

@@ -59,7 +59,7 @@ pub enum Encoder {
 
 /// What a producer requires of the append of a batch.
 #[derive(Debug)]
-pub(crate) enum Terms {
+pub(crate) enum Requirement {
     /// The batch belongs to a transaction.
     Transaction(Transaction, Joining),
     /// The batch must get this offset.
@@ -68,7 +68,7 @@ pub(crate) enum Terms {
     Once(WriteId),
 }
 
-impl Terms {
+impl Requirement {
     /// Checks that the fields of a batch agree with its header, and that the caller may use its transactional id.
     pub(super) fn read(
         fields: &v1::ProduceBatch,
@@ -78,7 +78,7 @@ impl Terms {
     ) -> Result<Option<Box<Self>>, Box<v1::Error>> {
         let header = batch.header();
         let refused = |code, message| Err(Box::new(v1::Error::new(code, message)));
-        let terms = match (&fields.transactional_id, fields.expected_offset, header.producer()) {
+        let requirement = match (&fields.transactional_id, fields.expected_offset, header.producer()) {
             (None, ..) if header.is_transactional() => {
                 return refused(ErrorCode::InvalidTxnState, "the batch is transactional, but has no transactional id");
             }
@@ -103,7 +103,7 @@ impl Terms {
                 return refused(ErrorCode::InvalidTxnState, message);
             }
         };
-        Ok(Some(Box::new(terms)))
+        Ok(Some(Box::new(requirement)))
     }
 
     fn is_open_in(&self, partition: &HostedPartition) -> bool {
@@ -111,29 +111,29 @@ impl Terms {
     }
 
     /// Adds the partition to the batch's transaction if necessary, and returns what the log still has to enforce.
-    async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<Remaining, v1::Error> {
+    async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<LogRequirement, v1::Error> {
         match self {
-            Self::Once(id) => Ok(Remaining::Once(*id)),
+            Self::Once(id) => Ok(LogRequirement::Once(*id)),
             Self::AtOffset(offset) => {
                 plane.check_third_version("an expected offset")?;
-                Ok(Remaining::Condition(AppendCondition::AtOffset(*offset)))
+                Ok(LogRequirement::Condition(AppendCondition::AtOffset(*offset)))
             }
             Self::Transaction(transaction, Joining::Add) => {
                 let begin = participation::prepare(plane, partition, transaction, Joining::Add).await?;
-                Ok(begin.map_or(Remaining::Condition(AppendCondition::StartsAtZero), Remaining::Begin))
+                Ok(begin.map_or(LogRequirement::Condition(AppendCondition::StartsAtZero), LogRequirement::Begin))
             }
             // In version 1 of Kafka's transactions, the epoch and the sequences continue from earlier transactions, so
             // the batch need not start at sequence 0.
             Self::Transaction(transaction, Joining::Verify) => {
                 participation::join(plane, partition, transaction, Joining::Verify).await?;
-                Ok(Remaining::Nothing)
+                Ok(LogRequirement::Nothing)
             }
         }
     }
 }
 
 /// The part of a requirement that only the log can enforce, when it appends the batch.
-enum Remaining {
+enum LogRequirement {
     Nothing,
     Condition(AppendCondition),
     /// The batch opens this transaction.
@@ -152,7 +152,7 @@ pub enum Refusal {
     /// The log rejected the batch.
     Log(ProduceError),
     /// A requirement of the batch cannot be met.
-    Terms(Box<v1::Error>),
+    Requirement(Box<v1::Error>),
     /// Free disk space is below the reserve.
     DiskFull(DiskShortage),
     /// The partition has no majority without these brokers, whose free disk space is below the reserve.
@@ -183,7 +183,7 @@ impl Refusal {
                 let leadership = *partition.log().leadership().borrow();
                 reply_error::produce_error(&plane.table.load(), leadership, stamp.map(|stamp| stamp.epoch), error)
             }
-            Self::Terms(error) => v1::Error::clone(error),
+            Self::Requirement(error) => v1::Error::clone(error),
             Self::DiskFull(shortage) => reply_error::disk_full(shortage.to_string()),
             Self::FollowersFull(brokers) => {
                 let brokers: Vec<String> = brokers.iter().map(BrokerId::to_string).collect();
@@ -218,7 +218,7 @@ pub(crate) async fn append(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
     batch: RecordBatch,
-    terms: Option<Box<Terms>>,
+    requirement: Option<Box<Requirement>>,
     encoder: Encoder,
     observer: Option<BatchObserver>,
 ) -> Result<Pending, Refusal> {
@@ -227,12 +227,12 @@ pub(crate) async fn append(
     if !leadership.is_serving {
         return Err(Refusal::Log(ProduceError::NotLeader(leadership)));
     }
-    partition.check_not_mirrored().map_err(Refusal::Terms)?;
+    partition.check_not_mirrored().map_err(Refusal::Requirement)?;
 
-    if let Err(refusal) = check_room(plane, partition, &batch, terms.as_deref()) {
+    if let Err(refusal) = check_room(plane, partition, &batch, requirement.as_deref()) {
         // If this is the retry of a write that is already stored, it succeeds without any room.
-        let Some(&Terms::Once(id)) = terms.as_deref() else { return Err(refusal) };
-        return Box::pin(once::find(plane, partition, id)).await.map_err(Refusal::Terms)?.ok_or(refusal);
+        let Some(&Requirement::Once(id)) = requirement.as_deref() else { return Err(refusal) };
+        return Box::pin(once::find(plane, partition, id)).await.map_err(Refusal::Requirement)?.ok_or(refusal);
     }
 
     let settings = partition.settings();
@@ -261,25 +261,27 @@ pub(crate) async fn append(
 
     // Any client can send the header with a write ID. So the broker marks its own idempotent writes, and later leaders
     // trust the ID only in marked batches.
-    let marked = batch.with_write_mark(matches!(terms.as_deref(), Some(Terms::Once(_))));
+    let marked = batch.with_write_mark(matches!(requirement.as_deref(), Some(Requirement::Once(_))));
     let batch = marked.map_err(|error| Refusal::Batch(batch::ProduceError::Batch(error)))?;
 
-    let remaining = match terms {
-        Some(terms) => Box::pin(terms.meet(plane, partition)).await.map_err(|error| Refusal::Terms(Box::new(error)))?,
-        None => Remaining::Nothing,
+    let remaining = match requirement {
+        Some(requirement) => {
+            Box::pin(requirement.meet(plane, partition)).await.map_err(|error| Refusal::Requirement(Box::new(error)))?
+        }
+        None => LogRequirement::Nothing,
     };
     let log = partition.log();
     let appended = match remaining {
-        Remaining::Once(id) => {
-            return Box::pin(once::append(plane, partition, id, batch)).await.map_err(Refusal::Terms);
+        LogRequirement::Once(id) => {
+            return Box::pin(once::append(plane, partition, id, batch)).await.map_err(Refusal::Requirement);
         }
-        Remaining::Begin(begin) => log.begin_with(begin, batch, observer),
-        Remaining::Condition(condition) => log.append_if(batch, condition, observer),
+        LogRequirement::Begin(begin) => log.begin_with(begin, batch, observer),
+        LogRequirement::Condition(condition) => log.append_if(batch, condition, observer),
         // When a batch succeeds, librdkafka assumes that all earlier ones have too, so a batch must not overtake them.
-        Remaining::Nothing if encoder == (Encoder::Kafka { retries_safely: true }) => {
+        LogRequirement::Nothing if encoder == (Encoder::Kafka { retries_safely: true }) => {
             log.append_if(batch, AppendCondition::StartsAtOldest, observer)
         }
-        Remaining::Nothing => log.append_watched(batch, observer),
+        LogRequirement::Nothing => log.append_watched(batch, observer),
     };
     appended.await.map_err(Refusal::Log)
 }
@@ -289,12 +291,12 @@ fn check_room(
     plane: &DataPlane,
     partition: &Arc<HostedPartition>,
     batch: &RecordBatch,
-    terms: Option<&Terms>,
+    requirement: Option<&Requirement>,
 ) -> Result<(), Refusal> {
     reserve::check_space(plane, partition, batch)?;
     // An open transaction may continue. The queue cannot deliver records beyond it, so it would wait for room forever.
     if let Some(queue) = partition.full_queue()
-        && !terms.is_some_and(|terms| terms.is_open_in(partition))
+        && !requirement.is_some_and(|requirement| requirement.is_open_in(partition))
     {
         return Err(Refusal::QueueFull(queue));
     }

@@ -10,7 +10,7 @@ use tidelog_proto::ids::PartitionId;
 use tokio::time::Instant;
 
 use super::ack_order::{AckOrder, Ticket};
-use super::admission::Terms;
+use super::admission::Requirement;
 use crate::connections::in_flight::BytesInFlight;
 use crate::partitions::hosted::HostedPartition;
 use crate::trace::AwaitedBatch;
@@ -32,7 +32,7 @@ pub(super) struct PartitionQueue {
 }
 
 /// The batch to append, or the error that rejects it.
-pub(super) type Content = Result<(RecordBatch, Option<Box<Terms>>), Box<v1::Error>>;
+pub(super) type Content = Result<(RecordBatch, Option<Box<Requirement>>), Box<v1::Error>>;
 
 /// A batch that is not acknowledged yet.
 #[derive(Debug)]

@@ -70,7 +70,7 @@ pub async fn produce_records(
 
     let permit = match access.topic(&topic, plane.table.load().topic(&topic).ok().map(|topic| &topic.name)) {
         Ok(permit) => permit,
-        Err(denied) => return Ok(all(&request, None, &denied.into())),
+        Err(denied) => return Ok(error_for_all(&request, None, &denied.into())),
     };
 
     // The batches are not built yet, so reserve the size of the encoded request. The batches are rarely larger.
@@ -79,18 +79,19 @@ pub async fn produce_records(
     let deadline = given_up_at.map_or(own_deadline, |given_up_at| given_up_at.min(own_deadline));
     let Ok(_bytes) = timeout_at(deadline, budget.acquire(bytes)).await else {
         let message = "too many bytes are in flight on the connection or the broker";
-        return Ok(all(&request, request.partition, &reply_error::overloaded(message)));
+        return Ok(error_for_all(&request, request.partition, &reply_error::overloaded(message)));
     };
 
     let forwarder = plane.other_brokers().ok().filter(|_| may_forward);
-    let forwarding = forwarder.map(|forwarder| Forwarding { forwarder, places: Semaphore::new(FORWARDED_AT_ONCE_MAX) });
+    let forwarding =
+        forwarder.map(|forwarder| Forwarding { forwarder, permits: Semaphore::new(FORWARDED_AT_ONCE_MAX) });
     Ok(answer(&plane, &permit, &request, forwarding.as_ref(), deadline).await)
 }
 
 /// Forwards records of one call to other brokers.
 struct Forwarding<'a> {
     forwarder: &'a dyn OtherBrokers,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
 /// Appends the records of all partitions concurrently, and returns their results in the order of the request.
@@ -104,19 +105,19 @@ async fn answer(
     let topology = plane.table.snapshot();
     let topic = match topology.topic(&permit.target().selector) {
         Ok(topic) => topic,
-        Err(error) => return all(request, None, &reply_error::lookup_error(&topology, &error)),
+        Err(error) => return error_for_all(request, None, &reply_error::lookup_error(&topology, &error)),
     };
     if topic.is_internal {
         let error = v1::Error::new(ErrorCode::InvalidTopic, "the topic is internal: clients may only read it");
-        return all(request, request.partition, &error);
+        return error_for_all(request, request.partition, &error);
     }
     let shares = match shares(topic, request) {
         Ok(shares) => shares,
-        Err(error) => return all(request, request.partition, &error),
+        Err(error) => return error_for_all(request, request.partition, &error),
     };
 
-    let appends = shares.iter().map(|(partition, places)| {
-        let share = Share { topology: &topology, topic, request, partition: *partition, places };
+    let appends = shares.iter().map(|(partition, indexes)| {
+        let share = Share { topology: &topology, topic, request, partition: *partition, indexes };
         async move {
             match (append(plane, share, deadline).await, forwarding) {
                 (Outcome::Refused(error), Some(forwarding)) => forward(forwarding, share, error, deadline).await,
@@ -127,9 +128,9 @@ async fn answer(
     let outcomes = join_all(appends).await;
 
     let mut results = vec![v1::ProduceRecordsResult::default(); request.records.len()];
-    for ((partition, places), outcome) in shares.iter().zip(outcomes) {
-        for (rank, place) in (0..).zip(places) {
-            results[*place] = outcome.result(*partition, rank, &request.records[*place]);
+    for ((partition, indexes), outcome) in shares.iter().zip(outcomes) {
+        for (rank, index) in (0..).zip(indexes) {
+            results[*index] = outcome.result(*partition, rank, &request.records[*index]);
         }
     }
     v1::ProduceRecordsResponse { results }
@@ -179,13 +180,13 @@ fn shares(topic: &Topic, request: &v1::ProduceRecordsRequest) -> Result<Shares, 
     // Send all keyless records of this call to one partition, so that they stay together and in order.
     let keyless = || keyless_partition(topic).unwrap_or(0);
     let mut chosen = None;
-    for (place, record) in request.records.iter().enumerate() {
+    for (index, record) in request.records.iter().enumerate() {
         let partition = match (request.partition, &record.key) {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_for_key(key, partition_count).get(),
             (None, None) => *chosen.get_or_insert_with(keyless),
         };
-        shares.entry(partition).or_default().push(place);
+        shares.entry(partition).or_default().push(index);
     }
     Ok(shares)
 }
@@ -216,11 +217,11 @@ struct Share<'a> {
     topic: &'a Topic,
     request: &'a v1::ProduceRecordsRequest,
     partition: u32,
-    places: &'a [usize],
+    indexes: &'a [usize],
 }
 
 async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outcome {
-    let Share { topology, topic, request, partition, places } = share;
+    let Share { topology, topic, request, partition, indexes } = share;
     let selector = TopicSelector::Id(topic.id);
     let hosted = match topology.partition(&selector, PartitionId::new(partition)) {
         Ok(hosted) => hosted,
@@ -234,7 +235,7 @@ async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outco
     }
 
     let now_ms = plane.now_ms();
-    let batch = match build(hosted, request, places, now_ms) {
+    let batch = match build(hosted, request, indexes, now_ms) {
         Ok(batch) => batch,
         Err(error) => return Outcome::Refused(error),
     };
@@ -254,7 +255,7 @@ async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outco
         }
         Err(refusal) => {
             let mut error = refusal.to_error(plane, hosted, None);
-            error.record_index = error.record_index.and_then(|record| in_request(places, record));
+            error.record_index = error.record_index.and_then(|record| in_request(indexes, record));
             plane.metrics.batch_refused(&error);
             Outcome::Refused(Box::new(error))
         }
@@ -264,12 +265,12 @@ async fn append(plane: &DataPlane, share: Share<'_>, deadline: Instant) -> Outco
 /// Forwards records that were rejected because another broker leads their partition. Other errors are returned
 /// unchanged.
 async fn forward(forwarding: &Forwarding<'_>, share: Share<'_>, error: Box<v1::Error>, deadline: Instant) -> Outcome {
-    let Share { request, partition, places, .. } = share;
+    let Share { request, partition, indexes, .. } = share;
     let Some(leader) = error.leader.as_ref().filter(|_| error.known_code() == Some(ErrorCode::NotLeader)) else {
         return Outcome::Refused(error);
     };
     // Only the timeout can fail here, because the semaphore is never closed.
-    let Ok(Ok(_place)) = timeout_at(deadline, forwarding.places.acquire()).await else {
+    let Ok(Ok(_permit)) = timeout_at(deadline, forwarding.permits.acquire()).await else {
         return Outcome::Refused(error);
     };
 
@@ -277,13 +278,13 @@ async fn forward(forwarding: &Forwarding<'_>, share: Share<'_>, error: Box<v1::E
         topic: request.topic.clone(),
         partition: Some(partition),
         acks: request.acks,
-        records: places.iter().map(|place| request.records[*place].clone()).collect(),
+        records: indexes.iter().map(|index| request.records[*index].clone()).collect(),
     };
     match forwarding.forwarder.forward(leader, records, deadline).await {
         Ok(mut results) => {
             for result in &mut results {
                 if let Some(v1::produce_records_result::Result::Error(error)) = &mut result.result {
-                    error.record_index = error.record_index.and_then(|record| in_request(places, record));
+                    error.record_index = error.record_index.and_then(|record| in_request(indexes, record));
                 }
             }
             Outcome::Forwarded(results)
@@ -296,19 +297,19 @@ async fn forward(forwarding: &Forwarding<'_>, share: Share<'_>, error: Box<v1::E
 fn build(
     partition: &HostedPartition,
     request: &v1::ProduceRecordsRequest,
-    places: &[usize],
+    indexes: &[usize],
     now_ms: i64,
 ) -> Result<RecordBatch, Box<v1::Error>> {
     let settings = partition.settings();
     let batch_bytes_max = settings.batch_bytes_max.min(BATCH_BYTES_CEILING);
     let mut builder = BatchBuilder::new(Compression::None).batch_bytes_max(batch_bytes_max);
-    for (rank, place) in (0..).zip(places) {
+    for (rank, index) in (0..).zip(indexes) {
         let mut headers = Vec::new();
-        let mut record = request.records[*place].as_new(&mut headers, now_ms);
+        let mut record = request.records[*index].as_new(&mut headers, now_ms);
         if settings.timestamp_type == TimestampType::LogAppendTime {
             record.timestamp = now_ms;
         }
-        builder.push(&record).map_err(|error| Box::new(refused_record(&error, in_request(places, rank))))?;
+        builder.push(&record).map_err(|error| Box::new(refused_record(&error, in_request(indexes, rank))))?;
     }
     let unbuilt = |error: BuildError| Box::new(v1::Error::new(ErrorCode::InvalidRecord, error.to_string()));
     builder.finish().map_err(unbuilt)
@@ -329,13 +330,17 @@ fn refused_record(error: &PushError, record_index: Option<u32>) -> v1::Error {
 }
 
 /// Converts `rank`, a record's index among the records for one partition, to its index in the whole request.
-fn in_request(places: &[usize], rank: u32) -> Option<u32> {
-    let place = places.get(usize::try_from(rank).ok()?)?;
-    u32::try_from(*place).ok()
+fn in_request(indexes: &[usize], rank: u32) -> Option<u32> {
+    let index = indexes.get(usize::try_from(rank).ok()?)?;
+    u32::try_from(*index).ok()
 }
 
 /// Returns the same error for every record.
-fn all(request: &v1::ProduceRecordsRequest, partition: Option<u32>, error: &v1::Error) -> v1::ProduceRecordsResponse {
+fn error_for_all(
+    request: &v1::ProduceRecordsRequest,
+    partition: Option<u32>,
+    error: &v1::Error,
+) -> v1::ProduceRecordsResponse {
     let result = v1::ProduceRecordsResult {
         partition,
         result: Some(v1::produce_records_result::Result::Error(Box::new(error.clone()))),

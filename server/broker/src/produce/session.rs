@@ -19,7 +19,7 @@ use tidelog_proto::security::{AMQP_TOPIC, AUDIT_TOPIC, PRESENCE_TOPIC};
 use tidelog_raft::{AppendedBatch, BatchObserver, Pending, ProduceError};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::admission::{self, Encoder, Refusal, Terms};
+use super::admission::{self, Encoder, Refusal, Requirement};
 use super::failed_producers::{FailedProducers, TooManyProducers};
 use super::retry_delay::RetryDelay;
 use crate::access::Access;
@@ -147,7 +147,7 @@ impl ProduceSession {
                 Some(step) = self.steps.next(), if !self.steps.is_empty() => self.steps_done(step),
                 (request, bytes) = waiting(&mut self.admitting), if self.admitting.is_some() => {
                     self.admitting = None;
-                    self.take(request, bytes)
+                    self.queue_batches(request, bytes)
                 }
                 request = self.requests.next(), if self.is_reading && self.admitting.is_none() => match request {
                     Some(Ok((request, joining))) => {
@@ -181,7 +181,7 @@ impl ProduceSession {
         }
 
         if let Some(bytes) = self.budget.try_acquire(bytes) {
-            return self.take(request, bytes);
+            return self.queue_batches(request, bytes);
         }
         let budget = self.budget.clone();
         self.admitting = Some(async move { (request, budget.acquire(bytes).await) }.boxed());
@@ -189,22 +189,22 @@ impl ProduceSession {
     }
 
     /// Splits a request into its batches, each with its share of the in-flight budget.
-    fn take(&mut self, request: v1::ProduceRequest, mut bytes: BytesInFlight) -> Result<(), CallError> {
+    fn queue_batches(&mut self, request: v1::ProduceRequest, mut bytes: BytesInFlight) -> Result<(), CallError> {
         let acks = Acks::from_field(request.acks).map_err(|error| reply_error::refused_field(error, ""))?;
         let timeout = request.timeout_ms.map_or(Duration::MAX, |ms| Duration::from_millis(ms.into()));
         let deadline = Instant::now() + timeout.min(self.plane.config.request_timeout);
-        for (place, batch) in request.batches.into_iter().enumerate() {
+        for (index, batch) in request.batches.into_iter().enumerate() {
             let bytes = bytes.split(batch_cost(batch.record_batch.len()));
-            self.take_batch(place, batch, acks, deadline, bytes)?;
+            self.queue_batch(index, batch, acks, deadline, bytes)?;
         }
         Ok(())
     }
 
-    /// Parses and authorizes a batch, and queues it behind the earlier batches of its partition. `place` is its
+    /// Parses and authorizes a batch, and queues it behind the earlier batches of its partition. `index` is its
     /// position in the request.
-    fn take_batch(
+    fn queue_batch(
         &mut self,
-        place: usize,
+        index: usize,
         mut batch: v1::ProduceBatch,
         acks: Acks,
         deadline: Instant,
@@ -214,7 +214,7 @@ impl ProduceSession {
         let topic = match TopicSelector::from_field(batch.topic.as_ref()) {
             Ok(topic) => topic,
             Err(error) => {
-                let error = error.into_error(&format!("batches[{place}]"));
+                let error = error.into_error(&format!("batches[{index}]"));
                 self.ready.push(refused(correlation_id, error));
                 return Ok(());
             }
@@ -247,7 +247,9 @@ impl ProduceSession {
                 let message = "the topic is internal: clients may only read it";
                 Err(Box::new(v1::Error::new(ErrorCode::InvalidTopic, message)))
             }
-            Ok(parsed) => Terms::read(&batch, &parsed, self.joining, &self.access).map(|terms| (parsed, terms)),
+            Ok(parsed) => {
+                Requirement::read(&batch, &parsed, self.joining, &self.access).map(|requirement| (parsed, requirement))
+            }
             Err(refusal) => Err(Box::new(refusal.to_error(&self.plane, &hosted, stamp))),
         };
 
@@ -320,12 +322,12 @@ impl ProduceSession {
 
             match content {
                 Err(error) => self.settle_refused(&pending, *error)?,
-                Ok((batch, terms)) => {
+                Ok((batch, requirement)) => {
                     let plane = Arc::clone(&self.plane);
                     let encoder = self.encoder;
                     let append = async move {
                         let observer = pending.info.trace.as_ref().map(|trace| BatchObserver::new(trace.share()));
-                        let append = admission::append(&plane, &pending.hosted, batch, terms, encoder, observer);
+                        let append = admission::append(&plane, &pending.hosted, batch, requirement, encoder, observer);
                         let appended = timeout_at(pending.info.deadline, append).await;
                         Step::Appended(pending, appended.unwrap_or(Err(Refusal::OutOfTime)))
                     };
