@@ -80,7 +80,7 @@ const TURN: Duration = Duration::from_millis(50);
 /// Dropping the consumer stops it without waiting; [`Consumer::close`] and [`Consumer::close_after_failure`] wait.
 #[derive(Debug)]
 pub struct Consumer {
-    fetching: Arc<ConsumerShared>,
+    shared: Arc<ConsumerShared>,
     current: Option<Current>,
     /// The membership in a consumer group, if any.
     member: Option<MemberHandle>,
@@ -115,7 +115,7 @@ struct Current {
     /// The offset after the last returned record.
     next: Offset,
     /// Keeps the partition assigned while the application processes the batch; `None` without a group.
-    hold: Option<PartitionLease>,
+    lease: Option<PartitionLease>,
 }
 
 /// The next batch for the application, with the slot of its partition. In a consumer group, it comes with a lease that
@@ -128,14 +128,14 @@ impl Consumer {
         fetcher.ask_for_starts(start_hook.is_some());
         let sessions = group.as_ref().map(|_| cluster.for_sessions(&coordinator_topic()));
         let has_session_thread = sessions.as_ref().is_some_and(|sessions| sessions.has_own_thread());
-        let fetching = Arc::new(ConsumerShared::new(fetcher, has_session_thread));
+        let shared = Arc::new(ConsumerShared::new(fetcher, has_session_thread));
 
         let member = group.zip(sessions).map(|(group, sessions)| {
-            MemberHandle::start(Admin::new(Arc::clone(&cluster)), sessions, Arc::clone(&fetching), group)
+            MemberHandle::start(Admin::new(Arc::clone(&cluster)), sessions, Arc::clone(&shared), group)
         });
 
-        let monitor = Monitor { cluster: Arc::clone(&cluster), fetching: Arc::clone(&fetching), topics };
-        let fetch_task = FetchTask::new(cluster, Arc::clone(&fetching), rack);
+        let monitor = Monitor { cluster: Arc::clone(&cluster), shared: Arc::clone(&shared), topics };
+        let fetch_task = FetchTask::new(cluster, Arc::clone(&shared), rack);
         let task = tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -145,7 +145,7 @@ impl Consumer {
         });
 
         Self {
-            fetching,
+            shared,
             current: None,
             member,
             turn_ends: TURN,
@@ -185,9 +185,9 @@ impl Consumer {
     pub fn seek(&mut self, topic: &str, partition: u32, to: Position) -> Result<(), NotAssigned> {
         let slot = self.slot(topic, partition)?;
         self.current = self.current.take().filter(|current| current.slot != slot);
-        self.fetching.state.lock().fetcher.seek(slot, to.into());
-        self.fetching.input.lock().settle_partition(slot);
-        self.fetching.wake.notify_one();
+        self.shared.state.lock().fetcher.seek(slot, to.into());
+        self.shared.input.lock().settle_partition(slot);
+        self.shared.wake.notify_one();
         Ok(())
     }
 
@@ -241,8 +241,8 @@ impl Consumer {
         // Drop only the remaining records of the current batch and keep its lease, because the application is still
         // processing the last returned record.
         let in_batch = current.and_then(|current| current.records.take().map(|_| current.next));
-        self.fetching.state.lock().fetcher.pause(slot, in_batch);
-        self.fetching.wake.notify_one();
+        self.shared.state.lock().fetcher.pause(slot, in_batch);
+        self.shared.wake.notify_one();
         Ok(())
     }
 
@@ -251,10 +251,10 @@ impl Consumer {
     /// # Errors
     /// If the partition is not assigned.
     pub fn resume(&mut self, topic: &str, partition: u32) -> Result<(), NotAssigned> {
-        self.fetching.state.lock().fetcher.resume_lost(topic, partition);
+        self.shared.state.lock().fetcher.resume_lost(topic, partition);
         let slot = self.slot(topic, partition)?;
-        self.fetching.state.lock().fetcher.resume(slot);
-        self.fetching.wake.notify_one();
+        self.shared.state.lock().fetcher.resume(slot);
+        self.shared.wake.notify_one();
         Ok(())
     }
 
@@ -266,7 +266,7 @@ impl Consumer {
     pub fn position(&self, topic: &str, partition: u32) -> Result<Option<Offset>, NotAssigned> {
         let slot = self.slot(topic, partition)?;
         let in_batch = self.current.as_ref().filter(|current| current.slot == slot && current.records.is_some());
-        let position = || self.fetching.state.lock().fetcher.assignment(slot).position;
+        let position = || self.shared.state.lock().fetcher.assignment(slot).position;
         Ok(in_batch.map(|current| current.next).or_else(position))
     }
 
@@ -276,14 +276,14 @@ impl Consumer {
     /// If the partition is not assigned.
     pub fn high_watermark(&self, topic: &str, partition: u32) -> Result<Option<Offset>, NotAssigned> {
         let slot = self.slot(topic, partition)?;
-        Ok(self.fetching.state.lock().fetcher.assignment(slot).high_watermark)
+        Ok(self.shared.state.lock().fetcher.assignment(slot).high_watermark)
     }
 
     /// Returns how many records the filter has skipped because it needs a field of a value that is not JSON. The records
     /// of a batch count once the application has iterated over them, and again if a seek returns to them.
     #[must_use]
     pub fn unreadable_count(&self) -> u64 {
-        self.fetching.state.lock().fetcher.filter.as_ref().map_or(0, |filter| filter.unreadable_count())
+        self.shared.state.lock().fetcher.filter.as_ref().map_or(0, |filter| filter.unreadable_count())
     }
 
     /// Returns a stream of rebalances, starting with the current assignment; `None` if the consumer is not in a group.
@@ -322,11 +322,11 @@ impl Consumer {
         self.current = None;
         // Stop waiting for the start hook, because the member must still commit where a new group starts.
         self.starts = None;
-        self.fetching.state.lock().fetcher.ask_for_starts(false);
-        self.fetching.wake.notify_one();
+        self.shared.state.lock().fetcher.ask_for_starts(false);
+        self.shared.wake.notify_one();
 
         let committed = match self.member.take() {
-            Some(member) => member.leave(&self.fetching).await,
+            Some(member) => member.leave(&self.shared).await,
             None => Ok(()),
         };
 
@@ -338,22 +338,22 @@ impl Consumer {
     }
 
     fn stop(&self) {
-        self.fetching.state.lock().is_closed = true;
-        self.fetching.wake.notify_one();
-        self.fetching.member_wake.notify_one();
+        self.shared.state.lock().is_closed = true;
+        self.shared.wake.notify_one();
+        self.shared.member_wake.notify_one();
     }
 
     /// Called when the application asks for more records, which means that it is done with those returned so far.
     /// Updates the partition's progress, and drops the current batch if the partition was revoked.
     fn settle(&mut self) {
-        let Some(Current { records, next, hold, .. }) = &self.current else { return };
-        if let Some(hold) = hold {
-            hold.progress.take(*next);
+        let Some(Current { records, next, lease, .. }) = &self.current else { return };
+        if let Some(lease) = lease {
+            lease.progress.take(*next);
             if self.commits(AutoCommit::Taken) {
-                hold.progress.mark(*next);
+                lease.progress.mark(*next);
             }
         }
-        if records.is_none() || hold.as_ref().is_some_and(|hold| hold.progress.is_revoked()) {
+        if records.is_none() || lease.as_ref().is_some_and(|lease| lease.progress.is_revoked()) {
             self.current = None;
         }
     }
@@ -367,12 +367,12 @@ impl Consumer {
     /// would skip aborted input.
     fn count_input(&self) {
         if let Some(current) = self.current.as_ref().filter(|_| self.commits(AutoCommit::Off)) {
-            self.fetching.input.lock().count(current.slot);
+            self.shared.input.lock().count(current.slot);
         }
     }
 
     fn slot(&self, topic: &str, partition: u32) -> Result<Slot, NotAssigned> {
-        let slot = self.fetching.state.lock().fetcher.slot(topic, partition);
+        let slot = self.shared.state.lock().fetcher.slot(topic, partition);
         slot.ok_or_else(|| NotAssigned { topic: topic.to_owned(), partition })
     }
 
@@ -384,17 +384,17 @@ impl Consumer {
     fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
         ready!(tokio::task::coop::poll_proceed(context)).made_progress();
         if let Some(starts) = &mut self.starts {
-            starts.advance(&self.fetching, context);
+            starts.advance(&self.shared, context);
         }
 
         let Some(member) = &self.member else { return Poll::Ready(()) };
         member.activity.note();
-        let now = self.fetching.session_time();
-        if now >= self.fetching.alive_until() {
-            self.fetching.state.lock().reader = Some(context.waker().clone());
-            self.fetching.member_wake.notify_one();
+        let now = self.shared.session_time();
+        if now >= self.shared.alive_until() {
+            self.shared.state.lock().reader = Some(context.waker().clone());
+            self.shared.member_wake.notify_one();
             // Check again: the session may have been extended before the waker was registered.
-            return if now >= self.fetching.alive_until() { Poll::Pending } else { Poll::Ready(()) };
+            return if now >= self.shared.alive_until() { Poll::Pending } else { Poll::Ready(()) };
         }
         if now >= self.turn_ends {
             self.turn_ends = now + TURN;
@@ -408,7 +408,7 @@ impl Consumer {
         self.settle();
         ready!(self.poll_turn(context));
         loop {
-            if let Some(Current { slot, records: Some(records), next, hold }) = &mut self.current {
+            if let Some(Current { slot, records: Some(records), next, lease }) = &mut self.current {
                 match records.next() {
                     Some(Ok(record)) => {
                         *next = record.offset.next();
@@ -421,20 +421,20 @@ impl Consumer {
                         return Poll::Ready(Some(Err(self.undecodable(slot, at, error))));
                     }
                     None => {
-                        hold.iter().for_each(|hold| hold.progress.pass_tail(records.batch.next_offset()));
+                        lease.iter().for_each(|lease| lease.progress.pass_tail(records.batch.next_offset()));
                         self.current = None;
                     }
                 }
             }
 
-            let (slot, batch, hold) = match ready!(self.poll_batch(context, |_| false)) {
+            let (slot, batch, lease) = match ready!(self.poll_batch(context, |_| false)) {
                 None => return Poll::Ready(None),
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 Some(Ok(found)) => found,
             };
             match batch.records() {
                 Ok(records) => {
-                    self.current = Some(Current { slot, records: Some(records), next: batch.from, hold });
+                    self.current = Some(Current { slot, records: Some(records), next: batch.from, lease });
                 }
                 Err(error) => return Poll::Ready(Some(Err(self.undecodable(slot, batch.from, error)))),
             }
@@ -444,18 +444,18 @@ impl Consumer {
     fn poll_rest(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<ConsumedBatch, ConsumeError>>> {
         self.settle();
         ready!(self.poll_turn(context));
-        if let Some(Current { slot, records: Some(records), next: from, hold }) = self.current.take()
+        if let Some(Current { slot, records: Some(records), next: from, lease }) = self.current.take()
             && from < records.batch.next_offset()
         {
             let next = records.batch.next_offset();
-            self.current = Some(Current { slot, records: None, next, hold });
+            self.current = Some(Current { slot, records: None, next, lease });
             self.count_input();
             return Poll::Ready(Some(Ok(ConsumedBatch { from, ..records.batch })));
         }
 
         let Some(found) = ready!(self.poll_batch(context, |_| false)) else { return Poll::Ready(None) };
-        Poll::Ready(Some(found.map(|(slot, batch, hold)| {
-            self.current = Some(Current { slot, records: None, next: batch.next_offset(), hold });
+        Poll::Ready(Some(found.map(|(slot, batch, lease)| {
+            self.current = Some(Current { slot, records: None, next: batch.next_offset(), lease });
             self.count_input();
             batch
         })))
@@ -467,21 +467,21 @@ impl Consumer {
         context: &mut Context<'_>,
         is_excluded: impl Fn(Slot) -> bool,
     ) -> Poll<Option<Result<Found, ConsumeError>>> {
-        let mut state = self.fetching.state.lock();
-        if !state.lost.is_empty() && self.fetching.has_session() {
+        let mut state = self.shared.state.lock();
+        if !state.lost.is_empty() && self.shared.has_session() {
             state.lost.clear();
         }
 
         let popped = if state.holds_records_back { None } else { state.fetcher.pop_except(is_excluded) };
         let is_yielding = matches!(&popped, Some(Ok((slot, _))) if state.fetcher.assignment(*slot).is_yielding);
         if is_yielding || (popped.is_some() && state.fetcher.credit.has_grants()) {
-            self.fetching.wake.notify_one();
+            self.shared.wake.notify_one();
         }
 
         match popped {
             Some(popped) => Poll::Ready(Some(popped.map(|(slot, batch)| {
                 let progress = state.fetcher.assignment(slot).progress.clone();
-                let lease = |progress| PartitionLease::new(progress, &self.fetching.member_wake);
+                let lease = |progress| PartitionLease::new(progress, &self.shared.member_wake);
                 (slot, batch, progress.map(lease))
             }))),
             None if state.failure.is_some() => Poll::Ready(state.failure.take().map(Err)),
@@ -496,8 +496,8 @@ impl Consumer {
     /// Stops reading a partition because one of its batches cannot be decoded. Returns the error for the application.
     fn undecodable(&mut self, slot: Slot, at: Offset, error: BatchError) -> ConsumeError {
         self.current = None;
-        let error = self.fetching.state.lock().fetcher.undecodable(slot, at, error);
-        self.fetching.wake.notify_one();
+        let error = self.shared.state.lock().fetcher.undecodable(slot, at, error);
+        self.shared.wake.notify_one();
         error
     }
 }
@@ -510,12 +510,12 @@ impl Consumer {
     /// # Errors
     /// If the consumer is not in a group, or the commit was refused or failed, see [`CommitError`].
     pub async fn commit(&mut self) -> Result<(), CommitError> {
-        if let Some(Current { hold: Some(hold), next, .. }) = &self.current {
-            hold.progress.take(*next);
+        if let Some(Current { lease: Some(lease), next, .. }) = &self.current {
+            lease.progress.take(*next);
         }
-        self.fetching.input.lock().settle_all();
+        self.shared.input.lock().settle_all();
         let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
-        let sought = member.confirm_seeks(&self.fetching).await;
+        let sought = member.confirm_seeks(&self.shared).await;
         member.commits.commit(None).await.and(sought.map_err(CommitError::Refused))
     }
 
@@ -526,7 +526,7 @@ impl Consumer {
     /// See [`Consumer::commit`].
     pub async fn commit_marked(&self) -> Result<(), CommitError> {
         let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
-        let sought = member.confirm_seeks(&self.fetching).await;
+        let sought = member.confirm_seeks(&self.shared).await;
         member.commits.commit_marked().await.and(sought.map_err(CommitError::Refused))
     }
 
@@ -550,7 +550,7 @@ impl Consumer {
         let slots: Vec<_> = offsets.iter().filter_map(|it| self.slot(&it.topic, it.partition).ok()).collect();
         member.commits.commit(Some(offsets)).await?;
         for slot in slots {
-            self.fetching.input.lock().settle_partition(slot);
+            self.shared.input.lock().settle_partition(slot);
         }
         Ok(())
     }
@@ -565,25 +565,25 @@ impl Consumer {
     /// see [`TransactionalProducer::resolve`](crate::TransactionalProducer::resolve).
     pub async fn rewind(&mut self) -> Result<(), CommitError> {
         let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
-        StagedOffsets::check_known(&self.fetching)?;
+        StagedOffsets::check_known(&self.shared)?;
         self.current = None;
         member.commits.ask(Command::Rewind).await?;
-        self.fetching.input.lock().settle_all();
+        self.shared.input.lock().settle_all();
         Ok(())
     }
 
     pub(crate) fn guard_input(&self) -> InputGuard {
-        InputGuard::new(&self.fetching)
+        InputGuard::new(&self.shared)
     }
 
     /// Returns the offsets after all records that were returned, for a transaction.
     pub(crate) async fn stage(&self) -> Result<StagedOffsets, CommitError> {
-        if let Some(Current { hold: Some(hold), next, .. }) = &self.current {
-            hold.progress.take(*next);
+        if let Some(Current { lease: Some(lease), next, .. }) = &self.current {
+            lease.progress.take(*next);
         }
         let member = self.member.as_ref().ok_or(CommitError::NoGroup)?;
-        StagedOffsets::check_known(&self.fetching)?;
-        member.confirm_seeks(&self.fetching).await.map_err(CommitError::Refused)?;
+        StagedOffsets::check_known(&self.shared)?;
+        member.confirm_seeks(&self.shared).await.map_err(CommitError::Refused)?;
         StagedOffsets::of(&member.commits, member.auto_commit).await
     }
 
@@ -601,11 +601,11 @@ impl Consumer {
         let is_its_batch = |records: &ConsumedRecords| {
             records.batch.partition == record.partition && Arc::ptr_eq(&records.batch.topic, &record.topic)
         };
-        let is_it = |current: &&Current| current.records.as_ref().is_some_and(is_its_batch);
-        if let Some(current) = self.current.as_ref().filter(is_it) {
-            current.hold.iter().for_each(|hold| mark(&hold.progress));
+        let is_match = |current: &&Current| current.records.as_ref().is_some_and(is_its_batch);
+        if let Some(current) = self.current.as_ref().filter(is_match) {
+            current.lease.iter().for_each(|lease| mark(&lease.progress));
         } else if self.member.is_some() {
-            let state = self.fetching.state.lock();
+            let state = self.shared.state.lock();
             state.fetcher.progress(&record.topic, record.partition).into_iter().for_each(mark);
         }
     }
@@ -615,13 +615,13 @@ impl Consumer {
 impl Consumer {
     /// Keeps the stream to a broker open between two ranges.
     pub(crate) fn keep_idle_streams(&self) {
-        self.fetching.state.lock().fetcher.keeps_idle_streams = true;
+        self.shared.state.lock().fetcher.keeps_idle_streams = true;
     }
 
     /// Gives a slot to another partition or range.
     pub(crate) fn reassign(&self, slot: Slot, assignment: Assignment) {
-        self.fetching.state.lock().fetcher.reassign(slot, assignment);
-        self.fetching.wake.notify_one();
+        self.shared.state.lock().fetcher.reassign(slot, assignment);
+        self.shared.wake.notify_one();
     }
 
     /// Polls like [`Consumer::next_batch`]. While it is pending, the end of any range also wakes the task.
@@ -634,7 +634,7 @@ impl Consumer {
 
     /// Returns the partition of the first of these slots whose batches have all been returned.
     pub(crate) fn first_complete(&self, slots: impl Iterator<Item = Slot>) -> Option<PartitionId> {
-        let state = self.fetching.state.lock();
+        let state = self.shared.state.lock();
         let mut assignments = slots.map(|slot| state.fetcher.assignment(slot));
         assignments.find(|it| it.phase == Phase::Finished && it.ready.is_empty()).map(|it| it.partition)
     }
@@ -644,14 +644,14 @@ impl Consumer {
     /// Returns the current state, without calling a broker. Missing topics and added partitions show within seconds.
     #[must_use]
     pub fn state(&self) -> ConsumerState {
-        self.fetching.state(self.current.is_some())
+        self.shared.state(self.current.is_some())
     }
 
     /// Returns why a broker cannot read the next records of a partition, as in an outage of the object store. The
     /// consumer keeps trying at the same offset. The message names the partition; of several, the first.
     #[must_use]
     pub fn read_fault(&self) -> Option<BrokerError> {
-        self.fetching.state.lock().read_fault()
+        self.shared.state.lock().read_fault()
     }
 }
 
@@ -659,12 +659,12 @@ impl Consumer {
 impl Consumer {
     /// Assigns the partitions that the topic has gained, from their start.
     pub(crate) fn extend_topic(&self, topic: &TopicName, partition_count: usize) {
-        assign_added(&self.fetching, topic, partition_count);
+        assign_added(&self.shared, topic, partition_count);
     }
 
     /// Returns the position of each partition; 0 until a broker has resolved its start.
     pub(crate) fn positions(&self) -> Vec<Offset> {
-        self.fetching.state.lock().fetcher.assignments().iter().map(|it| it.position.unwrap_or(Offset::ZERO)).collect()
+        self.shared.state.lock().fetcher.assignments().iter().map(|it| it.position.unwrap_or(Offset::ZERO)).collect()
     }
 }
 

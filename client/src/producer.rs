@@ -73,7 +73,7 @@ const COMMANDS_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub struct Producer {
     pub(crate) cluster: Arc<Cluster>,
-    gathering: Arc<ProducerShared>,
+    shared: Arc<ProducerShared>,
     commands: mpsc::Sender<Command>,
     batch_bytes: usize,
     buffer_bytes: usize,
@@ -101,7 +101,7 @@ impl Producer {
         let SendSettings { delivery_timeout, acks, is_idempotent, .. } = sending;
         Self {
             cluster,
-            gathering,
+            shared: gathering,
             commands,
             batch_bytes,
             buffer_bytes,
@@ -116,7 +116,7 @@ impl Producer {
     /// Replaces the producer by one with the same settings on another view of the cluster. It must have no clones, and
     /// no records that are still wanted.
     pub(crate) fn move_to(&mut self, cluster: Arc<Cluster>) {
-        let mut state = self.gathering.state.lock();
+        let mut state = self.shared.state.lock();
         let batches = state.accumulator.settings();
         let partitioner = state.partitioner.take();
         drop(state);
@@ -194,7 +194,7 @@ impl Producer {
     }
 
     pub(crate) fn congested(&self, topic: &TopicName) -> Vec<crate::PartitionId> {
-        self.gathering.state.lock().accumulator.congested(topic)
+        self.shared.state.lock().accumulator.congested(topic)
     }
 
     fn take(
@@ -206,7 +206,7 @@ impl Producer {
     ) -> Result<Delivery, SendError> {
         let mut delivery = None;
         let appended =
-            self.gathering.append(topic, slice::from_ref(record), trace, room, |batch, partition, timestamp_ms| {
+            self.shared.append(topic, slice::from_ref(record), trace, room, |batch, partition, timestamp_ms| {
                 delivery = Some(batch.join(&topic.name, partition, timestamp_ms));
             });
         appended.inspect_err(|error| self.refresh_after(error))?;
@@ -256,7 +256,7 @@ impl Producer {
         room: SemaphorePermit<'_>,
         accepted: &mut Deliveries,
     ) -> Result<(), SendError> {
-        let appended = self.gathering.append(topic, records, trace, room, |batch, partition, timestamp_ms| {
+        let appended = self.shared.append(topic, records, trace, room, |batch, partition, timestamp_ms| {
             accepted.join(batch, &topic.name, partition, timestamp_ms);
         });
         appended.inspect_err(|error| self.refresh_after(error))
@@ -273,7 +273,7 @@ impl Producer {
     /// Like [`Producer::reserve`], but returns `None` instead of waiting or failing.
     fn try_reserve(&self, name: &str, bytes: usize) -> Option<(Arc<Topic>, SemaphorePermit<'_>)> {
         let topic = self.cluster.metadata.known_topic(name)?;
-        Some((topic, self.gathering.room.try_acquire_many(u32::try_from(bytes).ok()?).ok()?))
+        Some((topic, self.shared.room.try_acquire_many(u32::try_from(bytes).ok()?).ok()?))
     }
 
     /// Returns the metadata of a topic, and reserves `bytes` of the buffer. Waits for both for at most `max_block`.
@@ -296,9 +296,9 @@ impl Producer {
 
         // The semaphore is fair, so waiting calls get buffer space in the order in which they arrived. Free space is
         // taken outside the timeout, which could expire while the runtime makes this task yield.
-        let room = match self.gathering.room.try_acquire_many(permits) {
+        let room = match self.shared.room.try_acquire_many(permits) {
             Ok(room) => Ok(Ok(room)),
-            Err(_) => timeout_at(deadline, self.gathering.room.acquire_many(permits)).await,
+            Err(_) => timeout_at(deadline, self.shared.room.acquire_many(permits)).await,
         };
         let buffer_bytes = self.buffer_bytes;
         let waited = self.max_block;
@@ -316,7 +316,7 @@ impl Producer {
     /// - [`SendError::Closed`] if the producer is already closed.
     pub async fn flush(&self) -> Result<(), SendError> {
         self.command(Action::Flush).await?;
-        self.gathering.unreported.report()
+        self.shared.unreported.report()
     }
 
     /// Closes the producer and all its clones: accepts no more records, and waits until each accepted record is
@@ -326,7 +326,7 @@ impl Producer {
     /// See [`Producer::flush`]. The producer is closed in any case.
     pub async fn close(self) -> Result<(), SendError> {
         self.command(Action::Close).await?;
-        self.gathering.unreported.report()
+        self.shared.unreported.report()
     }
 
     /// Makes the next records part of a transaction.
@@ -341,7 +341,7 @@ impl Producer {
 
     /// Returns the error of the first failed batch in the current transaction.
     pub(crate) fn transaction_failure(&self) -> Option<ProduceError> {
-        self.gathering.transaction_failure.as_ref()?.lock().clone()
+        self.shared.transaction_failure.as_ref()?.lock().clone()
     }
 
     /// Fails the remaining records of a transaction, without waiting.

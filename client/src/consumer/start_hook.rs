@@ -63,18 +63,18 @@ impl StartCalls {
     }
 
     /// Passes the answers to the fetcher, and starts the calls that are due.
-    pub(super) fn advance(&mut self, fetching: &ConsumerShared, context: &mut Context<'_>) {
+    pub(super) fn advance(&mut self, shared: &ConsumerShared, context: &mut Context<'_>) {
         // The waker is registered first, so that the assignment of a partition cannot fall between the check and the wait.
-        fetching.state.lock().reader = Some(context.waker().clone());
+        shared.state.lock().reader = Some(context.waker().clone());
         loop {
-            while self.running.len() < CALLS_MAX && self.start_next(fetching) {}
+            while self.running.len() < CALLS_MAX && self.start_next(shared) {}
             let Poll::Ready(Some(ended)) = self.running.poll_join_next(context) else { return };
             match ended.map_err(tokio::task::JoinError::try_into_panic) {
                 Ok(Answered { slot, generation, answer }) => {
                     let answer = answer.map(|start| start.map(Into::into)).map_err(|error| with_causes(&*error));
-                    fetching.state.lock().fetcher.take_start(slot, generation, answer);
-                    fetching.wake.notify_one();
-                    fetching.member_wake.notify_one();
+                    shared.state.lock().fetcher.take_start(slot, generation, answer);
+                    shared.wake.notify_one();
+                    shared.member_wake.notify_one();
                 }
                 Err(Ok(panic)) => resume_unwind(panic),
                 // The runtime is shutting down.
@@ -84,8 +84,8 @@ impl StartCalls {
     }
 
     /// Calls the hook for one partition. Returns false if no call is due.
-    fn start_next(&mut self, fetching: &ConsumerShared) -> bool {
-        let mut state = fetching.state.lock();
+    fn start_next(&mut self, shared: &ConsumerShared) -> bool {
+        let mut state = shared.state.lock();
         let Some(slot) = state.fetcher.next_to_ask() else { return false };
         let generation = state.fetcher.assignment(slot).generation;
         let partition = state.fetcher.assignment(slot).named();

@@ -81,7 +81,7 @@ struct Pool<E> {
     /// Tells the member's watchdog of each finished handler.
     activity: Activity,
     gate: Arc<Gate>,
-    fetching: Arc<ConsumerShared>,
+    shared: Arc<ConsumerShared>,
     running: JoinSet<Result<Ended, GroupWorkerError<E>>>,
     /// The first error. No handler starts after it.
     error: Option<GroupWorkerError<E>>,
@@ -177,12 +177,12 @@ impl GroupWorker {
         let prefetch = self.prefetch.unwrap_or(self.concurrency.saturating_mul(PREFETCH_PER_HANDLER));
         let patience = self.consumer.rebalance_timeout;
         let mut consumer = self.consumer.build().await.map_err(GroupWorkerError::Config)?;
-        self.status.report_running(&consumer.fetching);
+        self.status.report_running(&consumer.shared);
         let mut pool = Pool {
             schedule: Schedule::new(self.order, Limits { records: prefetch, handlers: self.concurrency }),
             activity: consumer.member.as_ref().map_or_default(|member| member.activity.clone()),
             gate: Gate::new(),
-            fetching: Arc::clone(&consumer.fetching),
+            shared: Arc::clone(&consumer.shared),
             running: JoinSet::new(),
             error: None,
             panic: None,
@@ -196,7 +196,7 @@ impl GroupWorker {
         let mut has_more = true;
         while !pool.has_failed() && (has_more || !pool.schedule.is_empty()) {
             // After the session's deadline, another member may already process the waiting records.
-            if consumer.fetching.session_time() < consumer.fetching.alive_until() {
+            if consumer.shared.session_time() < consumer.shared.alive_until() {
                 pool.start(self.concurrency, &handle);
             }
             let is_busy = !pool.schedule.is_empty() || !intake.is_empty();
@@ -245,9 +245,9 @@ impl<E: Send + 'static> Pool<E> {
             let handler = handle(record);
             let activity = self.activity.clone();
             let turn = self.gate.next_turn();
-            let fetching = Arc::clone(&self.fetching);
+            let shared = Arc::clone(&self.shared);
             self.running.spawn(async move {
-                if !turn.may_begin(|| ownership(&fetching, progress.as_deref())).await {
+                if !turn.may_begin(|| ownership(&shared, progress.as_deref())).await {
                     return Ok(Ended::Skipped(ticket));
                 }
                 handler.await.map_err(|error| GroupWorkerError::Handler { topic, partition, offset, error })?;
@@ -293,9 +293,9 @@ impl<E: Send + 'static> Pool<E> {
 }
 
 /// Returns whether the member still has a partition. `progress` is `None` without a group.
-fn ownership(fetching: &ConsumerShared, progress: Option<&CommitPosition>) -> Ownership {
+fn ownership(shared: &ConsumerShared, progress: Option<&CommitPosition>) -> Ownership {
     // The member revokes its partitions before it clears the deadline, so the deadline is read first.
-    let is_alive = fetching.session_time() < fetching.alive_until();
+    let is_alive = shared.session_time() < shared.alive_until();
     if progress.is_some_and(CommitPosition::is_revoked) {
         Ownership::Lost
     } else if is_alive {

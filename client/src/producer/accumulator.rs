@@ -31,7 +31,7 @@ const RESERVED_SHARE: usize = 8;
 /// A batch that collects records of one partition. `T` holds the tokens through which the outcome of each record is
 /// reported.
 #[derive(Debug)]
-pub(super) struct GatheredBatch<T> {
+pub(super) struct QueuedBatch<T> {
     slot: Slot,
     topic: TopicName,
     partition: PartitionId,
@@ -51,7 +51,7 @@ pub(super) struct GatheredBatch<T> {
     expected_offset: Option<Offset>,
 }
 
-impl<T> GatheredBatch<T> {
+impl<T> QueuedBatch<T> {
     /// Returns the part of `reserved_bytes` that records fill. Those records count towards the buffer already.
     fn used_reserved_bytes(&self) -> u32 {
         self.reserved_bytes.min(u32::try_from(self.builder.encoded_bytes()).unwrap_or(u32::MAX))
@@ -118,7 +118,7 @@ struct PartitionQueue<T> {
     /// Set if the batches must not reach a later topic with the same name.
     topic_id: Option<TopicId>,
     partition: PartitionId,
-    batches: VecDeque<GatheredBatch<T>>,
+    batches: VecDeque<QueuedBatch<T>>,
     /// The size of the last batch that left the queue, before compression; 0 before the first.
     last_batch_bytes: usize,
 }
@@ -246,7 +246,7 @@ impl<T: Default> Accumulator<T> {
         let starts_batch = open.is_none_or(|open| open.builder.push(record).is_err());
         if starts_batch {
             let last_bytes = batches.back().map_or(*last_batch_bytes, |full| full.builder.encoded_bytes());
-            let used_bytes = batches.back().map_or(0, GatheredBatch::used_reserved_bytes);
+            let used_bytes = batches.back().map_or(0, QueuedBatch::used_reserved_bytes);
             let reserved_bytes = self.settings.reserve_bytes(last_bytes, self.reserved_bytes - used_bytes as usize);
             let builder = self.settings.create_batch(topic, record, reserved_bytes)?;
             if let Some(full) = batches.back_mut() {
@@ -255,7 +255,7 @@ impl<T: Default> Accumulator<T> {
                 self.reserved_bytes -= used_bytes as usize;
             }
 
-            batches.push_back(GatheredBatch {
+            batches.push_back(QueuedBatch {
                 slot,
                 topic: topic.clone(),
                 partition: *partition,
@@ -299,7 +299,7 @@ impl<T: Default> Accumulator<T> {
     ) {
         let PartitionQueue { topic, partition, batches, .. } = &mut self.queues[slot.0];
         batches.back_mut().into_iter().for_each(|open| open.is_closed = true);
-        batches.push_back(GatheredBatch {
+        batches.push_back(QueuedBatch {
             slot,
             topic: topic.clone(),
             partition: *partition,
@@ -320,14 +320,14 @@ impl<T: Default> Accumulator<T> {
 
     /// Removes and returns the next batch of a partition if it is ready to send. A batch is ready if it is closed, if
     /// its linger time has passed, or if the partition has no batch in flight (`is_idle`).
-    pub(super) fn take(&mut self, slot: Slot, now: Duration, is_idle: bool) -> Option<GatheredBatch<T>> {
+    pub(super) fn take(&mut self, slot: Slot, now: Duration, is_idle: bool) -> Option<QueuedBatch<T>> {
         let first = self.queues[slot.0].batches.front()?;
-        let can_leave = is_idle || first.is_closed || first.created_at + self.settings.linger <= now;
-        if can_leave { self.take_first(slot) } else { None }
+        let is_ready = is_idle || first.is_closed || first.created_at + self.settings.linger <= now;
+        if is_ready { self.take_first(slot) } else { None }
     }
 
     /// Removes the first batch of a partition from its queue.
-    fn take_first(&mut self, slot: Slot) -> Option<GatheredBatch<T>> {
+    fn take_first(&mut self, slot: Slot) -> Option<QueuedBatch<T>> {
         let queue = &mut self.queues[slot.0];
         let first = queue.batches.pop_front()?;
         queue.last_batch_bytes = first.builder.encoded_bytes();
@@ -339,7 +339,7 @@ impl<T: Default> Accumulator<T> {
     }
 
     /// Returns when the next batch of a partition stops lingering and is ready to send.
-    pub(super) fn leaves_at(&self, slot: Slot) -> Option<Duration> {
+    pub(super) fn ready_at(&self, slot: Slot) -> Option<Duration> {
         let first = self.queues[slot.0].batches.front()?;
         Some(if first.is_closed { first.created_at } else { first.created_at + self.settings.linger })
     }
@@ -355,7 +355,7 @@ impl<T: Default> Accumulator<T> {
     }
 
     /// Removes the batches that were created at or before `deadline`.
-    pub(super) fn take_created_until(&mut self, deadline: Duration) -> Vec<GatheredBatch<T>> {
+    pub(super) fn take_created_until(&mut self, deadline: Duration) -> Vec<QueuedBatch<T>> {
         let mut taken = Vec::new();
         for slot in self.filled.clone() {
             while self.oldest_created_at(slot).is_some_and(|created_at| created_at <= deadline) {

@@ -186,7 +186,7 @@ impl ProducerBuilder {
             Partitioning::Own(own) => Some(own),
         };
         let producer = Producer::start(self.cluster, self.batches, partitioner, self.sending, self.max_block);
-        producer.gathering.state.lock().sends_by_id = self.sends_by_id;
+        producer.shared.state.lock().sends_by_id = self.sends_by_id;
         Ok(producer)
     }
 }

@@ -90,14 +90,14 @@ impl Producer {
         if self.acks == Acks::None {
             return Err(AppendError::Unacknowledged);
         }
-        if !self.gathering.checks_offsets.load(Ordering::Relaxed) {
+        if !self.shared.checks_offsets.load(Ordering::Relaxed) {
             let described =
                 self.cluster.call(Target::Any, admin_client::DESCRIBE_CLUSTER, v1::DescribeClusterRequest {});
             let version = described.await.map_err(AppendError::Call)?.cluster_version;
             if version < CLUSTER_VERSION_MIN {
                 return Err(AppendError::ClusterVersion { version });
             }
-            self.gathering.checks_offsets.store(true, Ordering::Relaxed);
+            self.shared.checks_offsets.store(true, Ordering::Relaxed);
         }
 
         let (topic, room) = self.reserve(topic, records.iter().map(RecordRef::buffered_bytes).sum()).await?;
@@ -123,7 +123,7 @@ impl Producer {
             return Err(SendError::Partition { topic: name.clone(), partition, partition_count });
         }
 
-        let settings = self.gathering.state.lock().accumulator.settings;
+        let settings = self.shared.state.lock().accumulator.settings;
         let now_ms = wall_clock_ms();
         let mut builder = BatchBuilder::new(settings.compression).batch_bytes_max(settings.batch_bytes_max);
         for RecordRef { key, value, headers, timestamp_ms, .. } in records.iter().copied() {
@@ -137,17 +137,17 @@ impl Producer {
         }
 
         let mut deliveries = BatchDeliveries::default();
-        let mut state = self.gathering.state.lock();
+        let mut state = self.shared.state.lock();
         if state.is_closed {
             return Err(SendError::Closed);
         }
         let delivery = deliveries.join(name, partition, now_ms);
         let slot = state.accumulator.slot(name, partition);
-        state.accumulator.append_conditional(slot, (builder, bytes), expected, deliveries, self.gathering.now());
+        state.accumulator.append_conditional(slot, (builder, bytes), expected, deliveries, self.shared.now());
         drop(state);
 
         room.forget();
-        self.gathering.wake.notify_one();
+        self.shared.wake.notify_one();
         Ok(delivery)
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tidelog_proto::api::{Acks, TopicSelector, v1};
 use tidelog_proto::ids::{Offset, PartitionId, ProducerEpoch, ProducerId, TopicName};
 
-use super::accumulator::{Accumulator, GatheredBatch};
+use super::accumulator::{Accumulator, QueuedBatch};
 use super::batch::{Appended, BatchNumber, Completion, Encoded, Slot};
 use super::window::Window;
 use crate::connection::backoff::{Backoff, Moment};
@@ -52,7 +52,7 @@ pub(super) struct Round<'a, T> {
     /// The topics with an unknown or silent leader.
     pub(super) unrouted: BTreeSet<TopicName>,
     /// Whether a producer id must be requested.
-    pub(super) wants_identity: bool,
+    pub(super) needs_producer_id: bool,
     /// The streams on which a batch has waited longer than `ack_timeout` for its ack, or waits for a replaced leader.
     pub(super) stuck: BTreeSet<StreamId>,
 }
@@ -65,7 +65,7 @@ impl<'a, T> Round<'a, T> {
             requests: BTreeMap::new(),
             completions: Vec::new(),
             unrouted: BTreeSet::new(),
-            wants_identity: false,
+            needs_producer_id: false,
             stuck: BTreeSet::new(),
         }
     }
@@ -110,13 +110,9 @@ impl<T: Default> Dispatcher<T> {
 
     /// Removes the batches that can be sent now from the accumulator. The caller encodes them and passes them to
     /// [`Dispatcher::send`] in the same order.
-    pub(super) fn gather(
-        &mut self,
-        accumulator: &mut Accumulator<T>,
-        round: &mut Round<'_, T>,
-    ) -> Vec<GatheredBatch<T>> {
+    pub(super) fn drain(&mut self, accumulator: &mut Accumulator<T>, round: &mut Round<'_, T>) -> Vec<QueuedBatch<T>> {
         let settings = self.settings;
-        let mut gathered = Vec::new();
+        let mut drained = Vec::new();
         for slot in accumulator.free_replaced(|slot| self.windows.contains_key(slot)) {
             self.idle.remove(&slot);
         }
@@ -136,13 +132,13 @@ impl<T: Default> Dispatcher<T> {
             let window = self.windows.entry(slot).or_insert_with(|| self.idle.remove(&slot).unwrap_or_else(new));
             window.topic_id = accumulator.topic_id(slot);
 
-            let wants_identity = window.wants_identity() && self.identity.is_none();
-            round.wants_identity |= wants_identity;
+            let needs_producer_id = window.needs_producer_id() && self.identity.is_none();
+            round.needs_producer_id |= needs_producer_id;
             if round.metadata.route(topic, partition).is_none() {
                 round.unrouted.insert(topic.clone());
                 continue;
             }
-            if window.has_to_send() || wants_identity {
+            if window.has_to_send() || needs_producer_id {
                 continue;
             }
 
@@ -151,11 +147,11 @@ impl<T: Default> Dispatcher<T> {
             let mut is_idle = settings.acks != Acks::None && window.is_idle();
             for _ in 0..window.room(round.now, settings.in_flight_max).min(settings.encoded_at_once) {
                 let Some(batch) = accumulator.take(slot, round.now, is_idle) else { break };
-                gathered.push(batch);
+                drained.push(batch);
                 is_idle = false;
             }
         }
-        gathered
+        drained
     }
 
     /// Queues the encoded batches in the send windows of their partitions. Then adds the batches that can be sent now
@@ -170,7 +166,7 @@ impl<T: Default> Dispatcher<T> {
     ) {
         for batch in encoded {
             match batch {
-                Ok(batch) => self.windows.get_mut(&batch.slot).expect("gathering created it").push(batch),
+                Ok(batch) => self.windows.get_mut(&batch.slot).expect("`drain` created it").push(batch),
                 Err(failed) => round.completions.push(failed),
             }
         }
@@ -223,9 +219,9 @@ impl<T: Default> Dispatcher<T> {
         let Some(window) = self.windows.get_mut(&slot) else { return };
         let settings = self.settings;
         while window.has_to_send() && window.may_send(round.now, settings.in_flight_max) {
-            if window.wants_identity() {
+            if window.needs_producer_id() {
                 let Some((id, epoch)) = self.identity else {
-                    round.wants_identity = true;
+                    round.needs_producer_id = true;
                     return;
                 };
                 window.start_epoch(id, epoch);
@@ -288,13 +284,13 @@ impl<T: Default> Dispatcher<T> {
         let done = window.acked(correlation, result, moment, self.settings.backoff);
         let partition = (window.topic.clone(), window.partition);
         if window.retired.is_some() {
-            self.drop_retired_identity();
+            self.drop_retired_producer_id();
         }
         (Some(partition), done)
     }
 
     /// Discards the current producer id if any partition has marked it as unusable.
-    fn drop_retired_identity(&mut self) {
+    fn drop_retired_producer_id(&mut self) {
         let present = self.identity.map(|(id, _)| id);
         if present.is_some() && self.windows.values().any(|window| window.retired == present) {
             self.identity = None;
@@ -316,7 +312,7 @@ impl<T: Default> Dispatcher<T> {
             topics.insert(window.topic.clone());
             done.extend(window.stream_lost(error, moment, self.settings.backoff));
         }
-        self.drop_retired_identity();
+        self.drop_retired_producer_id();
         (topics, done)
     }
 
@@ -350,7 +346,7 @@ impl<T: Default> Dispatcher<T> {
     }
 
     /// Sets the producer id and epoch that a broker has assigned.
-    pub(super) fn take_identity(&mut self, id: ProducerId, epoch: ProducerEpoch) {
+    pub(super) fn set_producer_id(&mut self, id: ProducerId, epoch: ProducerEpoch) {
         self.identity = Some((id, epoch));
     }
 
@@ -389,7 +385,7 @@ impl<T: Default> Dispatcher<T> {
         let Some(deadline) = now.checked_sub(after) else { return Vec::new() };
         let mut done: Vec<Completion<T>> =
             self.windows.values_mut().flat_map(|window| window.expire(deadline, after)).collect();
-        self.drop_retired_identity();
+        self.drop_retired_producer_id();
 
         let unsent = accumulator.take_created_until(deadline).into_iter();
         let timed_out =
@@ -411,7 +407,7 @@ impl<T: Default> Dispatcher<T> {
         });
         let of_queues = accumulator.filled().flat_map(|slot| {
             let expires = accumulator.oldest_created_at(slot).map(|at| at + settings.delivery_timeout);
-            [accumulator.leaves_at(slot), expires]
+            [accumulator.ready_at(slot), expires]
         });
         of_windows.chain(of_queues).flatten().filter(|at| *at > now).min()
     }
@@ -426,7 +422,7 @@ impl<T: Default> Dispatcher<T> {
 
     /// Makes the next batches start with a new producer id. That is needed after [`Dispatcher::discard`], which forgets
     /// the sequences of the current one.
-    pub(super) const fn forget_identity(&mut self) {
+    pub(super) const fn forget_producer_id(&mut self) {
         self.identity = None;
     }
 

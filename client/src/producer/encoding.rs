@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::accumulator::GatheredBatch;
+use super::accumulator::QueuedBatch;
 use super::batch::Encoded;
 
 /// Encoding is spread over several threads only if the batches add up to at least this size. For less data, starting a
@@ -14,15 +14,15 @@ use super::batch::Encoded;
 const HELPED_BYTES_MIN: usize = 64 * 1024;
 
 /// Encodes batches on up to `at_once` processors. Returns them in the same order.
-pub(super) async fn encode<T: Send + 'static>(gathered: Vec<GatheredBatch<T>>, at_once: usize) -> Vec<Encoded<T>> {
-    let bytes: usize = gathered.iter().map(|batch| batch.buffered_bytes).sum();
-    let count = gathered.len();
-    let helpers = at_once.min(gathered.len()).saturating_sub(1);
+pub(super) async fn encode<T: Send + 'static>(drained: Vec<QueuedBatch<T>>, at_once: usize) -> Vec<Encoded<T>> {
+    let bytes: usize = drained.iter().map(|batch| batch.buffered_bytes).sum();
+    let count = drained.len();
+    let helpers = at_once.min(drained.len()).saturating_sub(1);
     if helpers == 0 || bytes < HELPED_BYTES_MIN {
-        return gathered.into_iter().map(GatheredBatch::encode).collect();
+        return drained.into_iter().map(QueuedBatch::encode).collect();
     }
 
-    let waiting = Arc::new(Mutex::new(gathered.into_iter().enumerate()));
+    let waiting = Arc::new(Mutex::new(drained.into_iter().enumerate()));
     let (sender, mut helped) = mpsc::channel(count);
     for _ in 0..helpers {
         let waiting = Arc::clone(&waiting);
@@ -33,25 +33,25 @@ pub(super) async fn encode<T: Send + 'static>(gathered: Vec<GatheredBatch<T>>, a
     drop(sender);
 
     let mut encoded: Vec<_> = (0..count).map(|_| None).collect();
-    encode_waiting(&waiting, |(place, batch)| encoded[place] = Some(batch));
+    encode_waiting(&waiting, |(index, batch)| encoded[index] = Some(batch));
     // Wait for the batches that helper threads have taken, not for the helper tasks themselves. A helper that has not
     // started may never start, if all blocking threads are waiting for this producer.
     for _ in 0..encoded.iter().filter(|batch| batch.is_none()).count() {
-        let (place, batch) = helped.recv().await.expect("a helper returns every batch that it takes");
-        encoded[place] = Some(batch);
+        let (index, batch) = helped.recv().await.expect("a helper returns every batch that it takes");
+        encoded[index] = Some(batch);
     }
     encoded.into_iter().flatten().collect()
 }
 
 /// Encodes the remaining batches one after another, and passes each to `done` with its index.
 fn encode_waiting<T>(
-    waiting: &Mutex<impl Iterator<Item = (usize, GatheredBatch<T>)>>,
+    waiting: &Mutex<impl Iterator<Item = (usize, QueuedBatch<T>)>>,
     mut done: impl FnMut((usize, Encoded<T>)),
 ) {
     loop {
         let next = waiting.lock().next();
-        let Some((place, batch)) = next else { return };
-        done((place, batch.encode()));
+        let Some((index, batch)) = next else { return };
+        done((index, batch.encode()));
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     /// Returns `count` batches of 32 KiB each. Each batch carries its index in `tokens`, so that tests can identify it.
-    fn gathered(count: usize) -> Vec<GatheredBatch<Vec<usize>>> {
+    fn drained(count: usize) -> Vec<QueuedBatch<Vec<usize>>> {
         let settings = BatchSettings {
             compression: Compression::Lz4,
             batch_bytes: 32 * 1024,
@@ -93,7 +93,7 @@ mod tests {
     fn batches_stay_in_order_with_any_number_of_threads() {
         let runtime = Builder::new_current_thread().build().unwrap();
         for at_once in [1, 2, 7] {
-            let encoded = runtime.block_on(encode(gathered(50), at_once)).into_iter().map(Result::unwrap);
+            let encoded = runtime.block_on(encode(drained(50), at_once)).into_iter().map(Result::unwrap);
             let encoded: Vec<Batch<Vec<usize>>> = encoded.collect();
             let numbers: Vec<usize> = encoded.iter().flat_map(|batch| batch.tokens.clone()).collect();
             assert_eq!(numbers, (0..50).collect::<Vec<_>>(), "{at_once} at once");
@@ -106,7 +106,7 @@ mod tests {
         let runtime = Builder::new_current_thread().enable_time().max_blocking_threads(1).build().unwrap();
         let (release, taken) = std::sync::mpsc::sync_channel::<()>(1);
         let busy = runtime.spawn_blocking(move || taken.recv());
-        let encoded = runtime.block_on(async { timeout(Duration::from_secs(30), encode(gathered(5), 4)).await });
+        let encoded = runtime.block_on(async { timeout(Duration::from_secs(30), encode(drained(5), 4)).await });
         assert_eq!(encoded.unwrap().len(), 5);
         release.send(()).unwrap();
         runtime.block_on(busy).unwrap().unwrap();

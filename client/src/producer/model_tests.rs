@@ -266,8 +266,8 @@ impl World {
         let metadata = self.cluster.metadata();
         loop {
             let mut round = Round::new(self.now, &metadata);
-            let gathered = self.dispatcher.gather(&mut self.accumulator, &mut round);
-            let encoded = gathered.into_iter().map(|batch| Ok(batch.encode().unwrap())).collect();
+            let drained = self.dispatcher.drain(&mut self.accumulator, &mut round);
+            let encoded = drained.into_iter().map(|batch| Ok(batch.encode().unwrap())).collect();
             self.dispatcher.send(encoded, &mut round, |route| self.cluster.open(route));
             let is_busy = self.dispatcher.windows.values().all(|it| !it.is_idle() || it.retry_at > self.now);
             assert!(is_busy, "rounds do not visit idle partitions");
@@ -279,8 +279,8 @@ impl World {
             for stream in round.stuck {
                 self.break_stream(usize::try_from(stream.0).unwrap());
             }
-            if round.wants_identity {
-                self.dispatcher.take_identity(ProducerId::new(self.identities), ProducerEpoch::new(0));
+            if round.needs_producer_id {
+                self.dispatcher.set_producer_id(ProducerId::new(self.identities), ProducerEpoch::new(0));
                 self.identities += 1;
             } else if !may_be_more {
                 return self.check_sleep(&metadata);
@@ -296,7 +296,7 @@ impl World {
         assert!(just_before >= self.now, "due at {due:?}, which is not after {:?}", self.now);
         assert!(self.dispatcher.expire(&mut self.accumulator, just_before).is_empty(), "expired before {due:?}");
         let mut round = Round::new(just_before, metadata);
-        assert!(self.dispatcher.gather(&mut self.accumulator, &mut round).is_empty(), "before {due:?}");
+        assert!(self.dispatcher.drain(&mut self.accumulator, &mut round).is_empty(), "before {due:?}");
         self.dispatcher.send(Vec::new(), &mut round, |route| self.cluster.open(route));
         assert!(
             round.requests.is_empty() && round.completions.is_empty() && round.stuck.is_empty(),

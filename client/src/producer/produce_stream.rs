@@ -28,7 +28,7 @@ pub(super) enum StreamEvent {
 pub(super) struct ProduceStreams {
     connections: Arc<Connections>,
     /// The producer's shared state, used to wake the sender task when a stream has room for another request.
-    gathering: Arc<ProducerShared>,
+    shared: Arc<ProducerShared>,
     events: mpsc::Sender<StreamEvent>,
     pub(super) open: BrokerStreams<v1::ProduceRequest>,
 }
@@ -36,10 +36,10 @@ pub(super) struct ProduceStreams {
 impl ProduceStreams {
     pub(super) fn new(
         connections: Arc<Connections>,
-        gathering: Arc<ProducerShared>,
+        shared: Arc<ProducerShared>,
         events: mpsc::Sender<StreamEvent>,
     ) -> Self {
-        Self { connections, gathering, events, open: BrokerStreams::new(REQUESTS_MAX) }
+        Self { connections, shared, events, open: BrokerStreams::new(REQUESTS_MAX) }
     }
 
     /// Returns the stream to `route.broker`, and opens one if there is none. Returns `None` if the stream has no room
@@ -53,12 +53,12 @@ impl ProduceStreams {
 
     fn start(&mut self, route: &Route) -> StreamId {
         let connections = Arc::clone(&self.connections);
-        let gathering = Arc::clone(&self.gathering);
+        let shared = Arc::clone(&self.shared);
         let events = self.events.clone();
         let address = Arc::clone(&route.address);
         // If the broker's address has changed, the old stream need not be aborted: it ends after its last request.
         let (id, _) = self.open.start(route, |id, queue| async move {
-            let ended = run(&connections, &address, queue, gathering, &events).await;
+            let ended = run(&connections, &address, queue, shared, &events).await;
             let error = ended.err().unwrap_or_else(|| ended_by_broker(&address));
             // Sending fails only if the sender task has ended, so the error is ignored.
             let _ = events.send(StreamEvent::Lost(id, error)).await;
@@ -72,12 +72,12 @@ async fn run(
     connections: &Connections,
     address: &str,
     queue: mpsc::Receiver<v1::ProduceRequest>,
-    gathering: Arc<ProducerShared>,
+    shared: Arc<ProducerShared>,
     events: &mpsc::Sender<StreamEvent>,
 ) -> Result<(), CallError> {
     let outgoing = requests(queue, move |was_full| {
         if was_full {
-            gathering.wake.notify_one();
+            shared.wake.notify_one();
         }
     });
     let (place, mut acks) = connections.produce(address, outgoing).await?;

@@ -61,7 +61,7 @@ type Identity = Result<(ProducerId, ProducerEpoch), CallError>;
 /// The sender task, with the state that it does not share with the producer's handles.
 pub(super) struct SenderTask {
     cluster: Arc<Cluster>,
-    gathering: Arc<ProducerShared>,
+    shared: Arc<ProducerShared>,
     dispatcher: Dispatcher<BatchDeliveries>,
     streams: ProduceStreams,
     events: mpsc::Receiver<StreamEvent>,
@@ -89,17 +89,17 @@ pub(super) struct SenderTask {
 impl SenderTask {
     pub(super) fn new(
         cluster: Arc<Cluster>,
-        gathering: Arc<ProducerShared>,
+        shared: Arc<ProducerShared>,
         commands: mpsc::Receiver<Command>,
         settings: SendSettings,
     ) -> Self {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let streams = ProduceStreams::new(Arc::clone(&cluster.connections), Arc::clone(&gathering), sender);
+        let streams = ProduceStreams::new(Arc::clone(&cluster.connections), Arc::clone(&shared), sender);
         Self {
             changes: cluster.metadata.changes(),
             metadata: cluster.metadata.current(),
             cluster,
-            gathering,
+            shared,
             dispatcher: Dispatcher::new(settings),
             streams,
             events,
@@ -123,7 +123,7 @@ impl SenderTask {
                 return self.finish().await;
             }
 
-            let wakes_at = self.gathering.started + due.unwrap_or_else(|| self.gathering.now() + IDLE);
+            let wakes_at = self.shared.started + due.unwrap_or_else(|| self.shared.now() + IDLE);
             let identity = async {
                 match &mut self.identity {
                     Some(answer) => answer.await,
@@ -131,10 +131,10 @@ impl SenderTask {
                 }
             };
             tokio::select! {
-                () = self.gathering.wake.notified() => {}
+                () = self.shared.wake.notified() => {}
                 Some(event) = self.events.recv() => self.take_event(event),
                 command = self.commands.recv(), if self.has_handles => self.take_command(command),
-                answer = identity => self.take_identity(answer.unwrap_or(Err(CallError::Closed))),
+                answer = identity => self.handle_producer_id(answer.unwrap_or(Err(CallError::Closed))),
                 Ok(()) = self.changes.changed() => {}
                 () = sleep_until(wakes_at) => {}
             }
@@ -167,7 +167,7 @@ impl SenderTask {
     }
 
     fn is_done(&self) -> bool {
-        self.dispatcher.oldest(&self.gathering.state.lock().accumulator).is_none()
+        self.dispatcher.oldest(&self.shared.state.lock().accumulator).is_none()
     }
 
     /// Does all work that is due. Returns the time of the next step.
@@ -181,28 +181,28 @@ impl SenderTask {
             self.refuse_waiting(error);
             self.give_up_sent(error);
         }
-        if self.gathering.transaction_failure.as_ref().is_some_and(|failure| failure.lock().is_some()) {
+        if self.shared.transaction_failure.as_ref().is_some_and(|failure| failure.lock().is_some()) {
             self.discard();
         }
 
         // Read the clock once for both `expire` and `wakes_at`. With a later time, `wakes_at` would miss work that
         // became due while batches were being sent.
-        let now = self.gathering.now();
-        let expired = self.dispatcher.expire(&mut self.gathering.state.lock().accumulator, now);
+        let now = self.shared.now();
+        let expired = self.dispatcher.expire(&mut self.shared.state.lock().accumulator, now);
         self.complete(expired);
 
         let mut may_be_more = self.round(now, &metadata).await;
         // Repeat until nothing more can be sent. `Acks::None` has no in-flight limit, so the loop might never end and
         // would starve other events. That mode therefore runs only one round per step.
         while may_be_more && self.settings.acks != Acks::None {
-            may_be_more = self.round(self.gathering.now(), &metadata).await;
+            may_be_more = self.round(self.shared.now(), &metadata).await;
         }
 
-        let state = self.gathering.state.lock();
+        let state = self.shared.state.lock();
         let due = self.dispatcher.wakes_at(&state.accumulator, now);
         let oldest = self.dispatcher.oldest(&state.accumulator);
         drop(state);
-        let due = if oldest.is_some() && self.gathering.warns {
+        let due = if oldest.is_some() && self.shared.warns {
             self.warn_of_delay(now);
             Some(due.map_or(self.delay_check_at, |due| due.min(self.delay_check_at)))
         } else {
@@ -238,7 +238,7 @@ impl SenderTask {
             return;
         }
 
-        let longest = self.dispatcher.longest_wait(&self.gathering.state.lock().accumulator);
+        let longest = self.dispatcher.longest_wait(&self.shared.state.lock().accumulator);
         let Some((created_at, obstacle)) = longest else { return };
         let waited = now.saturating_sub(created_at);
         if waited >= OUTAGE_MIN && self.delay_reminder.is_due() {
@@ -254,13 +254,13 @@ impl SenderTask {
         let error = BrokerError::of_code(ErrorCode::InvalidRequest, replaced.to_string());
         let refused =
             |topic, partition| ProduceError::Refused { topic, partition, error: error.clone(), may_be_stored: true };
-        let done = self.dispatcher.discard(&mut self.gathering.state.lock().accumulator, refused);
-        self.dispatcher.forget_identity();
+        let done = self.dispatcher.discard(&mut self.shared.state.lock().accumulator, refused);
+        self.dispatcher.forget_producer_id();
         self.complete(done);
     }
 
     fn forget_deleted(&mut self) {
-        let mut state = self.gathering.state.lock();
+        let mut state = self.shared.state.lock();
         for topic in self.dispatcher.forget_deleted(&mut state.accumulator, &self.metadata) {
             state.partitioner.iter_mut().for_each(|partitioner| partitioner.forget(&topic));
         }
@@ -269,8 +269,8 @@ impl SenderTask {
     /// Sends at most one request on each stream. Returns whether there may be more to send.
     async fn round(&mut self, now: Duration, metadata: &Metadata) -> bool {
         let mut round = Round::new(now, metadata);
-        let gathered = self.dispatcher.gather(&mut self.gathering.state.lock().accumulator, &mut round);
-        let encoded = encode(gathered, self.settings.encoded_at_once).await;
+        let drained = self.dispatcher.drain(&mut self.shared.state.lock().accumulator, &mut round);
+        let encoded = encode(drained, self.settings.encoded_at_once).await;
         self.dispatcher.send(encoded, &mut round, |route| self.streams.with_room(route));
         self.complete(round.completions);
 
@@ -296,8 +296,8 @@ impl SenderTask {
         }
 
         self.unrouted.extend(round.unrouted);
-        if round.wants_identity {
-            self.ask_for_identity();
+        if round.needs_producer_id {
+            self.request_producer_id();
         }
         may_be_more
     }
@@ -316,7 +316,7 @@ impl SenderTask {
     fn take_ack(&mut self, ack: v1::ProduceAck) {
         let result = read_ack(ack.result);
         let refusal = result.as_ref().err().cloned();
-        let (partition, done) = self.dispatcher.acked(ack.correlation_id, result, self.gathering.moment());
+        let (partition, done) = self.dispatcher.acked(ack.correlation_id, result, self.shared.moment());
         self.complete(done);
 
         let Some(error) = refusal else { return };
@@ -341,7 +341,7 @@ impl SenderTask {
 
     fn stream_lost(&mut self, stream: StreamId, error: &CallError) {
         self.streams.open.remove(stream);
-        let (topics, done) = self.dispatcher.stream_lost(stream, error, self.gathering.moment());
+        let (topics, done) = self.dispatcher.stream_lost(stream, error, self.shared.moment());
         self.complete(done);
         if !topics.is_empty() {
             events::stream_lost("producer", error);
@@ -352,7 +352,7 @@ impl SenderTask {
     fn take_command(&mut self, command: Option<Command>) {
         self.has_handles = command.is_some();
         self.is_closing |= command.as_ref().is_none_or(|command| command.action == Action::Close);
-        let mut state = self.gathering.state.lock();
+        let mut state = self.shared.state.lock();
         state.is_closed |= self.is_closing;
         let below = state.accumulator.close_batches();
         drop(state);
@@ -364,7 +364,7 @@ impl SenderTask {
             Action::Discard => self.discard(),
             Action::Begin(transactional_id, id, epoch) => {
                 self.discard();
-                self.gathering.transaction_failure.iter().for_each(|failure| *failure.lock() = None);
+                self.shared.transaction_failure.iter().for_each(|failure| *failure.lock() = None);
                 self.dispatcher.begin(transactional_id, id, epoch);
             }
         }
@@ -377,22 +377,22 @@ impl SenderTask {
             let error = v1::Error::extended(ExtendedErrorCode::TransactionAbortable, "the transaction is aborted");
             ProduceError::Refused { topic, partition, error: error.into(), may_be_stored: false }
         };
-        let done = self.dispatcher.discard(&mut self.gathering.state.lock().accumulator, aborted);
+        let done = self.dispatcher.discard(&mut self.shared.state.lock().accumulator, aborted);
         self.complete(done);
     }
 
     /// Requests a producer id, unless a request is pending.
-    fn ask_for_identity(&mut self) {
+    fn request_producer_id(&mut self) {
         let cluster = &self.cluster;
         self.identity.get_or_insert_with(|| tokio::spawn(init_producer_id(Arc::clone(cluster))));
     }
 
     /// Handles the response to the request for a producer id. After a retriable error, the next step repeats the
     /// request. Retries end when the records time out.
-    fn take_identity(&mut self, answer: Identity) {
+    fn handle_producer_id(&mut self, answer: Identity) {
         self.identity = None;
         match answer {
-            Ok((id, epoch)) => self.dispatcher.take_identity(id, epoch),
+            Ok((id, epoch)) => self.dispatcher.set_producer_id(id, epoch),
             Err(error) if error.is_retriable() => {}
             Err(error) => self.refuse_waiting(&error),
         }
@@ -400,7 +400,7 @@ impl SenderTask {
 
     /// Fails all records that were never sent.
     fn refuse_waiting(&self, error: &CallError) {
-        let waiting = self.gathering.state.lock().accumulator.take_created_until(Duration::MAX);
+        let waiting = self.shared.state.lock().accumulator.take_created_until(Duration::MAX);
         let refused = |topic, partition| ProduceError::Call { topic, partition, error: error.clone() };
         self.complete(waiting.into_iter().map(|batch| batch.failed(refused)).collect());
     }
@@ -410,16 +410,16 @@ impl SenderTask {
         let mut bytes = 0;
         for completion in done {
             bytes += completion.buffered_bytes;
-            if let (Err(error), Some(failure)) = (&completion.result, &self.gathering.transaction_failure) {
+            if let (Err(error), Some(failure)) = (&completion.result, &self.shared.transaction_failure) {
                 failure.lock().get_or_insert_with(|| error.clone());
                 // The next step discards the other records.
-                self.gathering.wake.notify_one();
+                self.shared.wake.notify_one();
             }
-            completion.tokens.resolve(completion.result, &self.gathering.unreported);
+            completion.tokens.resolve(completion.result, &self.shared.unreported);
         }
         if bytes > 0 {
-            self.gathering.state.lock().accumulator.release(bytes);
-            self.gathering.room.add_permits(bytes);
+            self.shared.state.lock().accumulator.release(bytes);
+            self.shared.room.add_permits(bytes);
         }
     }
 }
@@ -427,11 +427,10 @@ impl SenderTask {
 impl Drop for SenderTask {
     /// Counts the records that are left when the runtime shuts down. Those of a transaction were never committed.
     fn drop(&mut self) {
-        if !self.gathering.warns || self.gathering.transaction_failure.is_some() {
+        if !self.shared.warns || self.shared.transaction_failure.is_some() {
             return;
         }
-        let left =
-            self.dispatcher.discard(&mut self.gathering.state.lock().accumulator, |_, _| ProduceError::Abandoned);
+        let left = self.dispatcher.discard(&mut self.shared.state.lock().accumulator, |_, _| ProduceError::Abandoned);
         let count = left.iter().map(|batch| u64::from(batch.tokens.unresolved())).sum();
         if count > 0 {
             events::records_abandoned(count);

@@ -27,7 +27,7 @@ use crate::{ProduceError, RecordRef, SendError};
 pub(super) struct ProducerShared {
     /// The accumulator and the partitioner. `send` and the sender task hold the lock only briefly, and never across an
     /// await.
-    pub(super) state: Mutex<GatheringState>,
+    pub(super) state: Mutex<AccumulatorState>,
     /// One permit for each free byte of the buffer, granted in the order of the `send` calls. Invariant: free permits,
     /// permits held by `send` calls, and bytes in the accumulator add up to the size of the buffer.
     pub(super) room: Semaphore,
@@ -46,7 +46,7 @@ pub(super) struct ProducerShared {
 }
 
 #[derive(Debug)]
-pub(super) struct GatheringState {
+pub(super) struct AccumulatorState {
     pub(super) accumulator: Accumulator<BatchDeliveries>,
     /// `None` if records must name their partition.
     pub(super) partitioner: Option<Box<dyn Partitioner>>,
@@ -60,7 +60,7 @@ impl ProducerShared {
     pub(super) fn new(batches: BatchSettings, partitioner: Option<Box<dyn Partitioner>>, warns: bool) -> Self {
         let accumulator = Accumulator::new(batches);
         Self {
-            state: Mutex::new(GatheringState { accumulator, partitioner, is_closed: false, sends_by_id: false }),
+            state: Mutex::new(AccumulatorState { accumulator, partitioner, is_closed: false, sends_by_id: false }),
             room: Semaphore::new(batches.buffer_bytes),
             wake: Notify::new(),
             started: Instant::now(),
@@ -126,7 +126,7 @@ impl ProducerShared {
     }
 }
 
-impl GatheringState {
+impl AccumulatorState {
     fn slot(&mut self, topic: &Topic, partition: PartitionId) -> Slot {
         if self.sends_by_id {
             self.accumulator.slot_by_id(&topic.name, topic.id, partition)

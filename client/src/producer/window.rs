@@ -21,7 +21,7 @@ enum Reset {
     /// in the sequences.
     Epoch,
     /// Continue with another producer id.
-    Identity,
+    ProducerId,
 }
 
 /// The window of one partition.
@@ -42,7 +42,7 @@ pub(super) struct Window<T> {
     is_transactional: bool,
     waits_for_room: bool,
     /// The producer id, epoch and sequence of the next batch. `None` without idempotence, or before they are assigned.
-    place: Option<(ProducerId, ProducerEpoch, Sequence)>,
+    next_stamp: Option<(ProducerId, ProducerEpoch, Sequence)>,
     /// Whether the broker has acknowledged a batch with the current producer id and epoch. Until it has, only one batch
     /// may be in flight, because a broker accepts any sequence from an unknown producer. With two in flight, it could
     /// refuse the first batch and append the second one out of order.
@@ -80,7 +80,7 @@ impl<T: Default> Window<T> {
             is_idempotent,
             is_transactional,
             waits_for_room,
-            place: None,
+            next_stamp: None,
             is_known: false,
             to_send: VecDeque::new(),
             in_flight: VecDeque::new(),
@@ -116,13 +116,13 @@ impl<T: Default> Window<T> {
     }
 
     /// Checks whether the partition needs a producer id before it can send.
-    pub(super) fn wants_identity(&self) -> bool {
-        self.is_idempotent && self.place.is_none()
+    pub(super) fn needs_producer_id(&self) -> bool {
+        self.is_idempotent && self.next_stamp.is_none()
     }
 
     /// Switches to this producer id and epoch, and restarts the sequence at 0.
     pub(super) fn start_epoch(&mut self, id: ProducerId, epoch: ProducerEpoch) {
-        self.place = Some((id, epoch, Sequence::new(0)));
+        self.next_stamp = Some((id, epoch, Sequence::new(0)));
         self.is_known = false;
     }
 
@@ -162,13 +162,13 @@ impl<T: Default> Window<T> {
     pub(super) fn send(&mut self, now: Duration, stream: StreamId, correlation: u64) -> Option<&Batch<T>> {
         let mut batch = self.to_send.pop_front()?;
         if batch.stamp.is_none()
-            && let Some((id, epoch, sequence)) = self.place
+            && let Some((id, epoch, sequence)) = self.next_stamp
         {
             let stamp = ProducerStamp { id, epoch, base_sequence: Some(sequence) };
             let count = batch.records.header().last_offset_delta() + 1;
             batch.records = batch.records.with_producer(stamp).expect("ids and epochs are checked on receipt");
             batch.stamp = Some(stamp);
-            self.place = Some((id, epoch, sequence.advanced_by(count)));
+            self.next_stamp = Some((id, epoch, sequence.advanced_by(count)));
         }
 
         debug_assert!(self.in_flight.is_empty() || self.stream == Some(stream), "one stream at a time");
@@ -194,8 +194,8 @@ impl<T: Default> Window<T> {
         moment: Moment,
         backoff: Backoff,
     ) -> Vec<Completion<T>> {
-        let place = self.in_flight.iter().position(|batch| batch.correlation == correlation);
-        let Some(batch) = place.and_then(|place| self.in_flight.remove(place)) else { return Vec::new() };
+        let index = self.in_flight.iter().position(|batch| batch.correlation == correlation);
+        let Some(batch) = index.and_then(|index| self.in_flight.remove(index)) else { return Vec::new() };
         let mut done = Vec::new();
         match result {
             Ok(appended) => {
@@ -247,7 +247,7 @@ impl<T: Default> Window<T> {
             code => {
                 if self.is_idempotent {
                     let is_fenced = code == Some(ErrorCode::InvalidProducerEpoch);
-                    self.reset = self.reset.max(if is_fenced { Reset::Identity } else { Reset::Epoch });
+                    self.reset = self.reset.max(if is_fenced { Reset::ProducerId } else { Reset::Epoch });
                 }
                 return Some(batch.finished(Err(failure)));
             }
@@ -280,8 +280,8 @@ impl<T: Default> Window<T> {
             self.skip_sequence();
             return Some(batch.finished(Ok(Appended::default())));
         }
-        let place = self.to_send.partition_point(|waiting| waiting.number < batch.number);
-        self.to_send.insert(place, batch);
+        let index = self.to_send.partition_point(|waiting| waiting.number < batch.number);
+        self.to_send.insert(index, batch);
         None
     }
 
@@ -374,13 +374,13 @@ impl<T: Default> Window<T> {
         }
 
         self.is_known = false;
-        let retiring = self.place.map(|(id, ..)| id);
-        self.place = self.place.and_then(|(id, epoch, _)| {
+        let retiring = self.next_stamp.map(|(id, ..)| id);
+        self.next_stamp = self.next_stamp.and_then(|(id, epoch, _)| {
             let next = epoch.get().checked_add(1).filter(|next| *next <= i16::MAX.unsigned_abs());
             let next = next.filter(|_| reset == Reset::Epoch)?;
             Some((id, ProducerEpoch::new(next), Sequence::new(0)))
         });
-        if self.place.is_none() {
+        if self.next_stamp.is_none() {
             self.retired = retiring;
         }
 

@@ -85,9 +85,9 @@ impl Fetcher {
 
     /// Adds a partition that the group assigned to this member.
     pub(crate) fn assign(&mut self, mut new: Assignment) -> Slot {
-        let is_it = |it: &Assignment| it.topic == new.topic && it.partition == new.partition;
-        let place = self.assignments.iter().position(is_it);
-        let slot = Slot(place.unwrap_or(self.assignments.len()));
+        let is_match = |it: &Assignment| it.topic == new.topic && it.partition == new.partition;
+        let index = self.assignments.iter().position(is_match);
+        let slot = Slot(index.unwrap_or(self.assignments.len()));
         new.is_paused = self.lost_pauses.remove(&slot);
         new.awaits_start = self.asks_for_starts;
         if new.awaits_start {
@@ -109,10 +109,10 @@ impl Fetcher {
     /// Sets whether partitions wait for [`Fetcher::take_start`]. It applies to those that are assigned already.
     pub(crate) fn ask_for_starts(&mut self, asks: bool) {
         self.asks_for_starts = asks;
-        for (place, assignment) in self.assignments.iter_mut().enumerate() {
+        for (index, assignment) in self.assignments.iter_mut().enumerate() {
             assignment.awaits_start = asks;
             if asks {
-                self.to_ask.insert(Slot(place));
+                self.to_ask.insert(Slot(index));
             }
         }
     }
@@ -152,13 +152,13 @@ impl Fetcher {
     /// Remembers which partitions are paused, before they are lost with the session.
     pub(crate) fn keep_pauses(&mut self) {
         let paused = self.assignments.iter().enumerate().filter(|(_, it)| it.is_paused && it.phase != Phase::Revoked);
-        self.lost_pauses.extend(paused.map(|(place, _)| Slot(place)));
+        self.lost_pauses.extend(paused.map(|(index, _)| Slot(index)));
     }
 
     /// Ends the pause of a partition that was lost with the session.
     pub(crate) fn resume_lost(&mut self, topic: &str, partition: u32) {
-        let is_it = |it: &Assignment| it.topic.as_str() == topic && it.partition.get() == partition;
-        self.lost_pauses.retain(|slot| !is_it(&self.assignments[slot.0]));
+        let is_match = |it: &Assignment| it.topic.as_str() == topic && it.partition.get() == partition;
+        self.lost_pauses.retain(|slot| !is_match(&self.assignments[slot.0]));
     }
 
     /// Gives a slot to another partition or range, and drops its buffered batches. The new assignment is opened under
@@ -178,10 +178,10 @@ impl Fetcher {
 
     /// Returns the slot (the index in `assignments`) of a partition; `None` if the partition is not assigned.
     pub(crate) fn slot(&self, topic: &str, partition: u32) -> Option<Slot> {
-        let is_it = |it: &Assignment| {
+        let is_match = |it: &Assignment| {
             it.topic.as_str() == topic && it.partition.get() == partition && it.phase != Phase::Revoked
         };
-        self.assignments.iter().position(is_it).map(Slot)
+        self.assignments.iter().position(is_match).map(Slot)
     }
 
     /// Returns the progress of a group member in a partition, also if that is revoked.
@@ -215,8 +215,8 @@ impl Fetcher {
             is_open && !closes
         });
 
-        for place in 0..self.assignments.len() {
-            self.step_partition(Slot(place), moment, streams, &mut step);
+        for index in 0..self.assignments.len() {
+            self.step_partition(Slot(index), moment, streams, &mut step);
         }
         if !self.keeps_idle_streams {
             self.end_idle_streams(&mut step);
@@ -309,7 +309,7 @@ impl Fetcher {
         assignment.topic_id = Some(route.topic_id);
         assignment.broker = Some(route.broker);
         assignment.phase = Phase::Open { stream, fetch_id, is_confirmed: false, sent_at: moment.now, must_seek: false };
-        let filter = self.filter.as_ref().map(|shared| &shared.filter);
+        let filter = self.filter.as_ref().map(|consumer_filter| &consumer_filter.filter);
         step.open(stream, fetch_id, assignment, &route, self.settings.isolation, filter);
     }
 
@@ -412,10 +412,10 @@ impl Fetcher {
 
     /// Fails the partitions of a topic that have an end, and have not reached it.
     pub(crate) fn fail_bounded(&mut self, topic: &TopicName, error: &BrokerError) {
-        for (place, it) in self.assignments.iter_mut().enumerate() {
+        for (index, it) in self.assignments.iter_mut().enumerate() {
             if *it.topic == *topic && it.phase == Phase::Closed && it.end.is_some() && !it.is_past_end() {
                 it.fail(|topic, partition| ConsumeError::Refused { topic, partition, error: error.clone() });
-                self.filled.insert(Slot(place));
+                self.filled.insert(Slot(index));
             }
         }
     }
@@ -509,7 +509,7 @@ impl Fetcher {
     ) -> Option<Result<(Slot, ConsumedBatch), ConsumeError>> {
         let turn = Slot(self.turn);
         let assignments = &self.assignments;
-        let place = loop {
+        let index = loop {
             let in_turn = self.filled.range(turn..).chain(self.filled.range(..turn));
             let slot = in_turn.copied().find(|slot| !assignments[slot.0].is_paused && !is_excluded(*slot))?;
             if !assignments[slot.0].ready.is_empty() {
@@ -518,8 +518,8 @@ impl Fetcher {
             self.filled.remove(&slot);
         };
 
-        self.turn = place + 1;
-        let assignment = &mut self.assignments[place];
+        self.turn = index + 1;
+        let assignment = &mut self.assignments[index];
         match assignment.ready.pop_front()? {
             Ready::Failed(error) => Some(Err(error)),
             Ready::Batch { batch, from, stream } => {
@@ -532,7 +532,7 @@ impl Fetcher {
                 let partition = assignment.partition;
                 let limits = self.settings.decode_limits;
                 let filter = self.filter.as_ref().map(ConsumerFilter::for_batch);
-                Some(Ok((Slot(place), ConsumedBatch { topic, partition, batch, from, end, limits, filter })))
+                Some(Ok((Slot(index), ConsumedBatch { topic, partition, batch, from, end, limits, filter })))
             }
         }
     }

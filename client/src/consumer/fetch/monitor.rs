@@ -39,7 +39,7 @@ pub(crate) struct WholeTopics {
 /// Checks a consumer at intervals.
 pub(crate) struct Monitor {
     pub(crate) cluster: Arc<Cluster>,
-    pub(crate) fetching: Arc<ConsumerShared>,
+    pub(crate) shared: Arc<ConsumerShared>,
     pub(crate) topics: WholeTopics,
 }
 
@@ -58,8 +58,8 @@ impl Monitor {
                 self.report_missing(&topics, &errors);
                 self.check_partition_counts();
             }
-            let unavailable = self.fetching.state.lock().unavailable();
-            let fault = self.fetching.state.lock().read_fault();
+            let unavailable = self.shared.state.lock().unavailable();
+            let fault = self.shared.state.lock().read_fault();
             match unavailable.map(|state| fault.map_or_else(|| state.to_string(), |fault| fault.message)) {
                 Some(cause) => outage.note_failure("consumer", &cause),
                 None => outage.end("consumer"),
@@ -69,7 +69,7 @@ impl Monitor {
 
     /// Warns of partitions that an error has stopped while the consumer continues.
     fn report_stopped(&self, reminder: &mut Reminder) {
-        let state = self.fetching.state.lock();
+        let state = self.shared.state.lock();
         let mut errors = state.fetcher.assignments().iter().filter_map(Assignment::stopped_by);
         let first = errors.next().filter(|_| !state.fetcher.is_finished()).cloned();
         let count = errors.count() + 1;
@@ -82,9 +82,9 @@ impl Monitor {
     }
 
     fn report_standstill(&self, standstills: &mut Standstills) {
-        let state = self.fetching.state.lock();
+        let state = self.shared.state.lock();
         let found =
-            standstills.check(state.fetcher.assignments(), self.fetching.now(), self.cluster.settings.stall_timeout);
+            standstills.check(state.fetcher.assignments(), self.shared.now(), self.cluster.settings.stall_timeout);
         drop(state);
         if let Some(standstill) = found {
             standstill.warn();
@@ -93,7 +93,7 @@ impl Monitor {
 
     /// Returns the topics that may have changed without the consumer's notice.
     fn to_look_up(&self) -> Vec<TopicName> {
-        let state = self.fetching.state.lock();
+        let state = self.shared.state.lock();
         let assignments = state.fetcher.assignments();
         let assigned: BTreeSet<&TopicName> =
             assignments.iter().filter(|it| it.phase != Phase::Revoked).map(|it| &*it.topic).collect();
@@ -106,7 +106,7 @@ impl Monitor {
     /// Fails the bounded reads of missing topics, and warns once if the consumer keeps waiting for such a topic.
     fn report_missing(&self, topics: &[TopicName], errors: &Errors) {
         let metadata = self.cluster.metadata.current();
-        let mut state = self.fetching.state.lock();
+        let mut state = self.shared.state.lock();
         let reported = std::mem::take(&mut state.missing_topics);
         let mut warnings = Vec::new();
         // The cache keeps a topic if the error is from a broker whose metadata is behind.
@@ -140,7 +140,7 @@ impl Monitor {
         let metadata = self.cluster.metadata.current();
         for name in self.topics.followed.iter().chain(&self.topics.fixed) {
             let Some(topic) = metadata.topic(name.as_str()) else { continue };
-            let mut state = self.fetching.state.lock();
+            let mut state = self.shared.state.lock();
             let assigned = || state.fetcher.assignments().iter().filter(|it| *it.topic == *name);
             let is_recreated = assigned().any(|it| it.topic_id.is_some_and(|id| id != topic.id));
             if is_recreated || assigned().count() >= topic.partitions.len() {
@@ -148,7 +148,7 @@ impl Monitor {
             }
             if self.topics.followed.contains(name) {
                 drop(state);
-                assign_added(&self.fetching, name, topic.partitions.len());
+                assign_added(&self.shared, name, topic.partitions.len());
             } else if !state.grown_topics.contains(name) {
                 state.grown_topics.push(name.clone());
                 drop(state);
@@ -159,11 +159,11 @@ impl Monitor {
 }
 
 /// Assigns the partitions that a whole topic has gained, from their first record.
-pub(crate) fn assign_added(fetching: &ConsumerShared, topic: &TopicName, partition_count: usize) {
-    let fetcher = &mut fetching.state.lock().fetcher;
+pub(crate) fn assign_added(shared: &ConsumerShared, topic: &TopicName, partition_count: usize) {
+    let fetcher = &mut shared.state.lock().fetcher;
     let assigned = fetcher.assignments().iter().filter(|it| *it.topic == *topic).count();
     for partition in (0..).take(partition_count).skip(assigned) {
         fetcher.assign(Assignment::new(Arc::new(topic.clone()), PartitionId::new(partition), Position::Earliest, None));
-        fetching.wake.notify_one();
+        shared.wake.notify_one();
     }
 }

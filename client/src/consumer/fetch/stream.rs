@@ -31,7 +31,7 @@ type RefusedSince = Mutex<Option<Instant>>;
 /// The open fetch streams, and the metadata that says which broker to fetch from.
 pub(crate) struct OpenFetchStreams {
     cluster: Arc<Cluster>,
-    fetching: Arc<ConsumerShared>,
+    shared: Arc<ConsumerShared>,
     lost: mpsc::Sender<(StreamId, CallError)>,
     pub(crate) open: BrokerStreams<v1::FetchRequest>,
     /// The metadata snapshot that the current call of `Fetcher::step` uses to find brokers.
@@ -44,29 +44,29 @@ pub(crate) struct OpenFetchStreams {
 impl OpenFetchStreams {
     pub(crate) fn new(
         cluster: Arc<Cluster>,
-        fetching: Arc<ConsumerShared>,
+        shared: Arc<ConsumerShared>,
         lost: mpsc::Sender<(StreamId, CallError)>,
         rack: Option<Arc<str>>,
     ) -> Self {
         let open = BrokerStreams::new(REQUESTS_MAX);
         let metadata = Arc::default();
         let refused_since = Arc::default();
-        Self { cluster, fetching, lost, open, metadata, rack, refused_since }
+        Self { cluster, shared, lost, open, metadata, rack, refused_since }
     }
 
     fn start(&mut self, route: &Route) -> StreamId {
         let cluster = Arc::clone(&self.cluster);
-        let fetching = Arc::clone(&self.fetching);
+        let shared = Arc::clone(&self.shared);
         let lost = self.lost.clone();
         let address = Arc::clone(&route.address);
         let refused_since = Arc::clone(&self.refused_since);
         let (id, old) = self.open.start(route, |id, queue| async move {
-            let ended = run(&cluster, &fetching, id, &address, queue, &refused_since).await;
+            let ended = run(&cluster, &shared, id, &address, queue, &refused_since).await;
             if let Err(error @ CallError::Refused { error: refusal, .. }) = &ended
                 && refusal.code == Some(ErrorCode::AuthenticationFailed)
                 && refused_since.lock().get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX
             {
-                fetching.fail(ConsumeError::Cluster(error.clone()));
+                shared.fail(ConsumeError::Cluster(error.clone()));
             }
             // Report the end of the stream to the fetch task. Sending fails only if that task has ended.
             let _ = lost.send((id, ended.err().unwrap_or_else(|| ended_by_broker(&address)))).await;
@@ -114,13 +114,13 @@ impl FetchStreams for OpenFetchStreams {
 /// Sends requests and handles responses until the stream ends.
 async fn run(
     cluster: &Cluster,
-    fetching: &Arc<ConsumerShared>,
+    shared: &Arc<ConsumerShared>,
     id: StreamId,
     address: &str,
     queue: mpsc::Receiver<v1::FetchRequest>,
     refused_since: &RefusedSince,
 ) -> Result<(), CallError> {
-    let taken = Arc::clone(fetching);
+    let taken = Arc::clone(shared);
     // Wake the fetcher even if the queue had room: it starts the timeout of a request in the step after sending it.
     let outgoing = requests(queue, move |_| taken.wake.notify_one());
     let (place, mut responses) = cluster.connections.fetch(address, outgoing).await?;
@@ -132,7 +132,7 @@ async fn run(
             let fetch_id = item.fetch_id;
             let generation = item.generation;
             let Some(event) = read(item) else { continue };
-            if let Some(stale) = take(fetching, id, fetch_id, generation, event) {
+            if let Some(stale) = take(shared, id, fetch_id, generation, event) {
                 if let Some(leader) = stale.error.leader() {
                     cluster.metadata.take_hint(&stale.topic, stale.partition, leader);
                 }
@@ -145,22 +145,16 @@ async fn run(
 
 /// Passes an event to the fetcher, and wakes the consumer. If the event shows that the cached leader is stale, returns
 /// the affected partition.
-fn take(
-    fetching: &ConsumerShared,
-    stream: StreamId,
-    fetch_id: u32,
-    generation: u32,
-    event: FetchEvent,
-) -> Option<Stale> {
+fn take(shared: &ConsumerShared, stream: StreamId, fetch_id: u32, generation: u32, event: FetchEvent) -> Option<Stale> {
     let has_batches = matches!(event, FetchEvent::Batches { .. });
-    let mut state = fetching.state.lock();
-    let taken = state.fetcher.take(stream, fetch_id, generation, event, fetching.moment());
+    let mut state = shared.state.lock();
+    let taken = state.fetcher.take(stream, fetch_id, generation, event, shared.moment());
     wake_reader(state);
     if !has_batches {
         // The start offset is known now, or may never be. Wake the group member's task, which waits to commit it.
-        fetching.member_wake.notify_one();
+        shared.member_wake.notify_one();
     }
-    fetching.wake.notify_one();
+    shared.wake.notify_one();
     taken
 }
 

@@ -23,25 +23,25 @@ const IDLE: Duration = Duration::from_secs(3600);
 /// The fetch task, with the state that it does not share with the consumer.
 pub(crate) struct FetchTask {
     cluster: Arc<Cluster>,
-    fetching: Arc<ConsumerShared>,
+    shared: Arc<ConsumerShared>,
     streams: OpenFetchStreams,
     lost: mpsc::Receiver<(StreamId, CallError)>,
     changes: watch::Receiver<Arc<Metadata>>,
 }
 
 impl FetchTask {
-    pub(crate) fn new(cluster: Arc<Cluster>, fetching: Arc<ConsumerShared>, rack: Option<Arc<str>>) -> Self {
+    pub(crate) fn new(cluster: Arc<Cluster>, shared: Arc<ConsumerShared>, rack: Option<Arc<str>>) -> Self {
         let (sender, lost) = mpsc::channel(LOST_MAX);
-        let streams = OpenFetchStreams::new(Arc::clone(&cluster), Arc::clone(&fetching), sender, rack);
-        Self { changes: cluster.metadata.changes(), cluster, fetching, streams, lost }
+        let streams = OpenFetchStreams::new(Arc::clone(&cluster), Arc::clone(&shared), sender, rack);
+        Self { changes: cluster.metadata.changes(), cluster, shared, streams, lost }
     }
 
     pub(crate) async fn run(mut self) {
-        while !self.fetching.state.lock().is_closed {
+        while !self.shared.state.lock().is_closed {
             let due = self.step();
-            let wakes_at = due.map_or_else(|| Instant::now() + IDLE, |due| self.fetching.started + due);
+            let wakes_at = due.map_or_else(|| Instant::now() + IDLE, |due| self.shared.started + due);
             tokio::select! {
-                () = self.fetching.wake.notified() => {}
+                () = self.shared.wake.notified() => {}
                 Some((stream, _)) = self.lost.recv() => self.stream_lost(stream),
                 Ok(()) = self.changes.changed() => {}
                 () = sleep_until(wakes_at) => {}
@@ -52,17 +52,17 @@ impl FetchTask {
     /// Does all work that is due. Returns the time of the next step.
     fn step(&mut self) -> Option<Duration> {
         let metadata = Arc::clone(&self.changes.borrow_and_update());
-        let mut state = self.fetching.state.lock();
+        let mut state = self.shared.state.lock();
         // Fail if another cluster has replaced this one. A group member skips this check: it detects the replacement
         // when it connects to its coordinator.
         if let Some(error) = metadata.replacement().filter(|_| !state.fetcher.is_member) {
             drop(state);
-            self.fetching.fail(ConsumeError::Cluster(error.clone()));
+            self.shared.fail(ConsumeError::Cluster(error.clone()));
             return None;
         }
 
         self.streams.metadata = metadata;
-        let step = state.fetcher.step(self.fetching.moment(), &mut self.streams);
+        let step = state.fetcher.step(self.shared.moment(), &mut self.streams);
         // Wake the consumer: the application must learn if a partition has finished or failed in this step.
         wake_reader(state);
 
@@ -86,8 +86,8 @@ impl FetchTask {
     /// Handles the loss of a stream. A later step reopens its partitions, after a backoff.
     fn stream_lost(&mut self, stream: StreamId) {
         self.streams.open.remove(stream);
-        let topics = self.fetching.state.lock().fetcher.stream_lost(stream, self.fetching.moment());
-        self.fetching.wake.notify_one();
+        let topics = self.shared.state.lock().fetcher.stream_lost(stream, self.shared.moment());
+        self.shared.wake.notify_one();
         if !topics.is_empty() {
             crate::events::stream_lost("consumer", &"the broker has closed it, or does not answer");
             self.cluster.metadata.refresh_soon(topics.into_iter().collect());

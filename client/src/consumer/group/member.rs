@@ -24,7 +24,7 @@ const STARTS_AWAITED: Duration = Duration::from_secs(10);
 
 /// The state of a group member, which persists across reconnections to the coordinator.
 pub(crate) struct Member {
-    pub(crate) fetching: Arc<ConsumerShared>,
+    pub(crate) shared: Arc<ConsumerShared>,
     pub(crate) settings: GroupSettings,
     pub(crate) commands: mpsc::Receiver<Command>,
     pub(crate) membership: Membership,
@@ -95,8 +95,8 @@ impl Member {
             // Sending a reply fails only if the caller has stopped waiting.
             Some(Command::Stage(reply)) => drop(reply.send(self.stage())),
             Some(Command::Rewind(reply)) => {
-                self.membership.rewind(&mut self.fetching.state.lock().fetcher);
-                self.fetching.wake.notify_one();
+                self.membership.rewind(&mut self.shared.state.lock().fetcher);
+                self.shared.wake.notify_one();
                 let _ = reply.send(());
             }
             Some(Command::Leave) => {
@@ -115,7 +115,7 @@ impl Member {
     /// return records. Without such an offset, the next member would resolve the start anew, and could skip records.
     pub(crate) fn awaits_starts(&mut self) -> bool {
         let Some(until) = self.starts_awaited_until else { return false };
-        let mut state = self.fetching.state.lock();
+        let mut state = self.shared.state.lock();
         if Instant::now() < until && !self.membership.without_start(&state.fetcher).is_empty() {
             return true;
         }
@@ -134,8 +134,8 @@ impl Member {
     /// for all of them, and the coordinator refuses the offsets if one partition has had another owner since.
     fn stage(&mut self) -> Option<StagedOffsets> {
         self.has_staged = true;
-        let _leases_need_the_lock = self.fetching.state.lock();
-        let lease = |progress| PartitionLease::new(Arc::clone(progress), &self.fetching.member_wake);
+        let _leases_need_the_lock = self.shared.state.lock();
+        let lease = |progress| PartitionLease::new(Arc::clone(progress), &self.shared.member_wake);
         let offsets = self.membership.taken()?.into_iter().map(|(key, progress, next)| (key, lease(progress), next));
         Some(StagedOffsets {
             group_id: self.settings.group_id.clone(),
@@ -143,8 +143,8 @@ impl Member {
             epoch: self.membership.epoch,
             offsets: offsets.collect(),
             metadata: self.settings.offset_metadata.clone(),
-            returned: self.fetching.input.lock().returned(),
-            fetching: Arc::clone(&self.fetching),
+            returned: self.shared.input.lock().returned(),
+            shared: Arc::clone(&self.shared),
         })
     }
 
@@ -166,7 +166,7 @@ impl Member {
         if self.leave_until.is_none() {
             self.last_error = None;
         }
-        let mut state = self.fetching.state.lock();
+        let mut state = self.shared.state.lock();
         state.lacks_coordinator = false;
         let is_first = self.membership.is_empty() && self.leave_until.is_none();
         let changes = self.membership.take(assignment, &mut state.fetcher, &self.settings)?;
@@ -176,14 +176,14 @@ impl Member {
         }
         let (revoked, progress): (Vec<_>, Vec<_>) = changes.revoked.into_iter().unzip();
         let listened = self.listener.is_some() && !revoked.is_empty();
-        let hold = |progress| PartitionLease::new(progress, &self.fetching.member_wake);
+        let hold = |progress| PartitionLease::new(progress, &self.shared.member_wake);
         let revocation =
             listened.then(|| Revocation::new(revoked, progress.into_iter().map(hold).collect(), self.commits.clone()));
         // The lock keeps the consumer from returning a record of a new partition before its event is queued.
         revocation.into_iter().for_each(|revocation| self.send_event(Rebalance::Revoked(revocation)));
         self.send_assigned(changes.assigned);
         drop(state);
-        self.fetching.wake.notify_one();
+        self.shared.wake.notify_one();
         Ok(())
     }
 
@@ -191,14 +191,14 @@ impl Member {
     /// Reports them to the application as lost.
     pub(crate) fn lose(&mut self) {
         let lost = self.membership.assigned();
-        let mut state = self.fetching.state.lock();
+        let mut state = self.shared.state.lock();
         // An application without a listener cannot know that it would have to pause the partitions again.
         if self.listener.as_ref().is_none_or(mpsc::Sender::is_closed) {
             state.fetcher.keep_pauses();
         }
         let uncommitted = self.membership.lose(&mut state.fetcher);
         drop(state);
-        self.fetching.set_alive(None);
+        self.shared.set_alive(None);
         // Offsets of a transaction may be in flight. Under the same id, the group would still take them after it has
         // assigned their partitions again, at the old offsets.
         if self.has_staged && !uncommitted.is_empty() {
@@ -209,12 +209,12 @@ impl Member {
         }
         // Store these only now: while the session seems alive, the consumer would clear them.
         if !self.has_committed_last {
-            self.fetching.state.lock().lost.extend(uncommitted);
+            self.shared.state.lock().lost.extend(uncommitted);
         }
         if !lost.is_empty() {
             self.send_event(Rebalance::Lost(lost));
         }
-        self.fetching.wake.notify_one();
+        self.shared.wake.notify_one();
         self.alive_until = None;
         if self.waiting.iter().any(|waiting| waiting.offsets.is_none()) {
             self.membership.take_lost();
@@ -243,7 +243,7 @@ impl Member {
 
     /// Returns the result of closing the consumer: an error if progress that should be committed automatically is not.
     pub(crate) fn last_commit(self) -> Result<(), CallError> {
-        let has_lost = !self.fetching.state.lock().lost.iter().all(|lost| self.membership.covers(lost));
+        let has_lost = !self.shared.state.lock().lost.iter().all(|lost| self.membership.covers(lost));
         let is_committed = !has_lost && !self.is_last_commit_refused && !self.has_uncommitted();
         if is_committed || self.settings.auto_commit == AutoCommit::Off {
             return self.check_starts();
@@ -262,7 +262,7 @@ impl Member {
 
     /// Fails if the member leaves a partition for which the group has no start offset.
     fn check_starts(&self) -> Result<(), CallError> {
-        let partitions = self.membership.without_start(&self.fetching.state.lock().fetcher);
+        let partitions = self.membership.without_start(&self.shared.state.lock().fetcher);
         let Some(AssignedPartition { topic, partition }) = partitions.first() else { return Ok(()) };
         let others = if partitions.len() > 1 { format!(" and {} more", partitions.len() - 1) } else { String::new() };
         let message = format!(
@@ -280,7 +280,7 @@ impl Member {
     /// Extends the session to `until`. Before then, the group will not reassign this member's partitions.
     pub(crate) fn extend_session(&mut self, until: Instant) {
         self.alive_until = self.alive_until.max(Some(until));
-        self.fetching.set_alive(self.alive_until);
+        self.shared.set_alive(self.alive_until);
     }
 }
 

@@ -117,7 +117,7 @@ impl Session {
                     None => return Err(self.failed(&Status::unavailable("the coordinator ended the stream"))),
                 },
                 command = member.commands.recv(), if member.leave_until.is_none() => member.handle_command(command),
-                () = member.fetching.member_wake.notified() => {}
+                () = member.shared.member_wake.notified() => {}
                 () = member.stall.changed() => {}
                 () = sleep_until(self.heartbeat_due) => {}
                 () = sleep_until(self.commit_due) => {}
@@ -148,11 +148,11 @@ impl Session {
             self.commit_due = now + member.settings.auto_commit_interval;
         }
         if member.membership.is_revoking() {
-            let mut state = member.fetching.state.lock();
+            let mut state = member.shared.state.lock();
             let assigned = member.membership.release(&mut state.fetcher, member.settings.auto_commit);
             member.send_assigned(assigned);
             drop(state);
-            member.fetching.wake.notify_one();
+            member.shared.wake.notify_one();
         }
         let Some(interval) = self.heartbeat_interval else { return };
         let reading = member.membership.take_report();

@@ -29,7 +29,7 @@ pub(crate) struct StagedOffsets {
     pub(super) metadata: String,
     /// The number of records and batches that the consumer had returned.
     pub(super) returned: u64,
-    pub(super) fetching: Arc<ConsumerShared>,
+    pub(super) shared: Arc<ConsumerShared>,
 }
 
 impl StagedOffsets {
@@ -52,10 +52,10 @@ impl StagedOffsets {
     }
 
     /// Checks that the consumer knows its committed offsets.
-    pub(crate) fn check_known(fetching: &ConsumerShared) -> Result<(), CommitError> {
+    pub(crate) fn check_known(shared: &ConsumerShared) -> Result<(), CommitError> {
         let message = "a transaction with offsets of this consumer has an unknown outcome; call \
                        TransactionalProducer::resolve, or build another consumer";
-        let is_known = !fetching.is_in_doubt.load(Ordering::Acquire);
+        let is_known = !shared.is_in_doubt.load(Ordering::Acquire);
         if is_known { Ok(()) } else { Err(refused(ErrorCode::InvalidRequest, message)) }
     }
 
@@ -63,7 +63,7 @@ impl StagedOffsets {
     pub(crate) fn check_complete(&self, aborts: &Aborts) -> Result<(), CommitError> {
         let message = "the consumer has read on after a transaction was aborted, so these offsets would skip the input \
                        of that transaction; call Consumer::rewind to read it again, or Consumer::commit to skip it";
-        let skips = self.fetching.input.lock().skips_aborted(aborts);
+        let skips = self.shared.input.lock().skips_aborted(aborts);
         if skips { Err(refused(ErrorCode::InvalidRequest, message)) } else { Ok(()) }
     }
 
@@ -88,7 +88,7 @@ impl StagedOffsets {
 
     /// Notes that the commit is about to be sent. The consumer cannot rewind until [`StagedOffsets::end`].
     pub(crate) fn committing(&self) {
-        self.fetching.is_in_doubt.store(true, Ordering::Release);
+        self.shared.is_in_doubt.store(true, Ordering::Release);
     }
 
     /// Tells the consumer the outcome of the transaction.
@@ -98,29 +98,29 @@ impl StagedOffsets {
             lease.progress.mark(*next);
         }
         if is_committed {
-            self.fetching.input.lock().settle(self.returned);
+            self.shared.input.lock().settle(self.returned);
         }
-        self.fetching.is_in_doubt.store(false, Ordering::Release);
+        self.shared.is_in_doubt.store(false, Ordering::Release);
     }
 }
 
 impl Drop for StagedOffsets {
     fn drop(&mut self) {
-        self.fetching.input.lock().abort_unless_settled(self.returned);
+        self.shared.input.lock().abort_unless_settled(self.returned);
     }
 }
 
 /// Counts the pending input of a consumer as aborted when it is dropped. It stands in for offsets that are not staged yet.
 pub(crate) struct InputGuard {
-    fetching: Arc<ConsumerShared>,
+    shared: Arc<ConsumerShared>,
     /// The number of records and batches that the consumer had returned; `None` after the release.
     returned: Option<u64>,
 }
 
 impl InputGuard {
-    pub(crate) fn new(fetching: &Arc<ConsumerShared>) -> Self {
-        let returned = Some(fetching.input.lock().returned());
-        Self { fetching: Arc::clone(fetching), returned }
+    pub(crate) fn new(shared: &Arc<ConsumerShared>) -> Self {
+        let returned = Some(shared.input.lock().returned());
+        Self { shared: Arc::clone(shared), returned }
     }
 
     pub(crate) fn release(mut self) {
@@ -131,7 +131,7 @@ impl InputGuard {
 impl Drop for InputGuard {
     fn drop(&mut self) {
         if let Some(returned) = self.returned {
-            self.fetching.input.lock().abort_unless_settled(returned);
+            self.shared.input.lock().abort_unless_settled(returned);
         }
     }
 }

@@ -66,7 +66,7 @@ impl MemberHandle {
     pub(crate) fn start(
         admin: Admin,
         cluster: Arc<Cluster>,
-        fetching: Arc<ConsumerShared>,
+        shared: Arc<ConsumerShared>,
         settings: GroupSettings,
     ) -> Self {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
@@ -79,7 +79,7 @@ impl MemberHandle {
         let task = MemberTask {
             cluster: Arc::clone(&cluster),
             member: Member {
-                fetching,
+                shared,
                 settings,
                 commands: receiver,
                 membership: Membership::default(),
@@ -122,9 +122,9 @@ impl MemberHandle {
 
     /// Waits until brokers have opened the offsets that the application has sought, so that a commit includes them.
     /// Fails if one stays unconfirmed, unless the application has already received the error of that partition.
-    pub(crate) async fn confirm_seeks(&self, fetching: &ConsumerShared) -> Result<(), BrokerError> {
+    pub(crate) async fn confirm_seeks(&self, shared: &ConsumerShared) -> Result<(), BrokerError> {
         let answered = poll_fn(|context| {
-            let mut state = fetching.state.lock();
+            let mut state = shared.state.lock();
             if state.is_closed || !state.fetcher.assignments().iter().any(|it| it.is_unconfirmed && !it.is_stopped()) {
                 return Poll::Ready(());
             }
@@ -132,7 +132,7 @@ impl MemberHandle {
             Poll::Pending
         });
         let _ = timeout(SEEK_AWAITED.min(self.commits.request_timeout / 2), answered).await;
-        let state = fetching.state.lock();
+        let state = shared.state.lock();
         let Some(it) = state.fetcher.assignments().iter().find(|it| it.is_unconfirmed && !it.is_finished()) else {
             return Ok(());
         };
@@ -149,9 +149,9 @@ impl MemberHandle {
 
     /// Commits the remaining offsets and leaves the group. Only a failed commit is an error: if leaving fails, the
     /// group removes the member after the session timeout.
-    pub(crate) async fn leave(mut self, fetching: &ConsumerShared) -> Result<(), CallError> {
+    pub(crate) async fn leave(mut self, shared: &ConsumerShared) -> Result<(), CallError> {
         self.open = None;
-        let sought = if self.auto_commit == AutoCommit::Off { Ok(()) } else { self.confirm_seeks(fetching).await };
+        let sought = if self.auto_commit == AutoCommit::Off { Ok(()) } else { self.confirm_seeks(shared).await };
         // Sending fails only if the task has ended.
         drop(self.commands.send(Command::Leave).await);
         self.task.await.unwrap_or(Err(CallError::Closed))?;
@@ -212,12 +212,12 @@ impl MemberTask {
                 // accept this consumer.
                 self.member.commits.failure.get_or_init(|| error.clone());
                 self.member.lose();
-                return self.member.fetching.fail(match error {
+                return self.member.shared.fail(match error {
                     CallError::WrongCluster { .. } => ConsumeError::Cluster(error),
                     error => ConsumeError::Group(error),
                 });
             }
-            self.member.fetching.state.lock().lacks_coordinator = true;
+            self.member.shared.state.lock().lacks_coordinator = true;
             events::stream_lost("group member", &error);
             let delay =
                 self.cluster.backoff.delay_as_requested(error.requested_delay(failures), failures, fastrand::f64());

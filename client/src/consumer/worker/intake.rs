@@ -64,7 +64,7 @@ impl Intake {
                 None => return Poll::Pending,
             };
             let records = batch.records().map_err(|error| consumer.undecodable(slot, batch.from, error))?;
-            schedule.set_partition_count(consumer.fetching.state.lock().fetcher.assignments().len());
+            schedule.set_partition_count(consumer.shared.state.lock().fetcher.assignments().len());
             self.open.insert(slot, OpenBatch { records, next: batch.from, lease });
         }
     }
@@ -105,8 +105,8 @@ impl Intake {
 
     /// Keeps the partitions whose batches wait here from filling the consumer's buffer. Call it while handlers are idle.
     pub(super) fn make_room_for_others(&self, consumer: &Consumer) {
-        if consumer.fetching.state.lock().fetcher.make_room(|slot| self.open.contains_key(&slot)) {
-            consumer.fetching.wake.notify_one();
+        if consumer.shared.state.lock().fetcher.make_room(|slot| self.open.contains_key(&slot)) {
+            consumer.shared.wake.notify_one();
         }
     }
 }

@@ -30,7 +30,7 @@ impl WorkerStatus {
     pub fn state(&self) -> ConsumerState {
         match self.stage() {
             Stage::Starting => ConsumerState::Starting,
-            Stage::Running(fetching) => fetching.state(true),
+            Stage::Running(shared) => shared.state(true),
             Stage::Ended => ConsumerState::Ended,
         }
     }
@@ -39,10 +39,10 @@ impl WorkerStatus {
     /// given no partitions is ready too, because it can take over at any time.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        let Stage::Running(fetching) = self.stage() else { return false };
-        match fetching.state(true) {
+        let Stage::Running(shared) = self.stage() else { return false };
+        match shared.state(true) {
             ConsumerState::Reading | ConsumerState::PartitionsAdded(_) => true,
-            ConsumerState::Unassigned => fetching.has_session(),
+            ConsumerState::Unassigned => shared.has_session(),
             _ => false,
         }
     }
@@ -57,8 +57,8 @@ impl StatusReporter {
         self.0.clone()
     }
 
-    pub(super) fn report_running(&self, fetching: &Arc<ConsumerShared>) {
-        *self.0.0.lock() = Stage::Running(Arc::clone(fetching));
+    pub(super) fn report_running(&self, shared: &Arc<ConsumerShared>) {
+        *self.0.0.lock() = Stage::Running(Arc::clone(shared));
     }
 }
 
