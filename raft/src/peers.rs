@@ -74,7 +74,7 @@ pub use self::connector::{
 };
 pub use self::discovery::Stranger;
 pub(crate) use self::groups::{Groups, Open};
-use self::handshake::Processes;
+use self::handshake::{HandshakeError, Processes};
 use self::link_failures::LinkFailures;
 pub(crate) use self::network::GroupNetwork;
 pub use self::resolver::connect_tcp;
@@ -522,8 +522,8 @@ impl Peers {
         introduction.inspect(|introduction| self.note_if_foreign(introduction));
         let may_be_stale = self.may_be_stale();
         let metadata = self.known_metadata();
-        let refusal = |reason: String, may_end: bool| {
-            let mut status = Status::failed_precondition(reason);
+        let refusal = |reason: HandshakeError<'_>, may_end: bool| {
+            let mut status = Status::failed_precondition(reason.to_string());
             may_end.then(|| status.metadata_mut().insert(MAY_BE_STALE, 1_u32.into()));
             status
         };
@@ -531,7 +531,7 @@ impl Peers {
             self.check_not_own_copy(introduction).map_err(|reason| refusal(reason, true))?;
         }
         let caller = self.0.me.judge(introduction, metadata.as_ref()).map_err(|reason| match introduction {
-            Some(introduction) if self.0.me.is_for_another(introduction) => Status::not_found(reason),
+            Some(introduction) if self.0.me.is_for_another(introduction) => Status::not_found(reason.to_string()),
             _ => refusal(reason, may_be_stale),
         })?;
         if let Some(introduction) = introduction {

@@ -8,12 +8,13 @@ use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
+use tidelog_proto::error_code::ErrorCode;
 use tokio::task::JoinSet;
 
 use super::fetch::partition::Slot;
 use super::shared::ConsumerShared;
 use crate::error::with_causes;
-use crate::{AssignedPartition, Position};
+use crate::{AssignedPartition, BrokerError, Position};
 
 /// How many calls run at a time. A member with thousands of partitions must not flood the application's database.
 const CALLS_MAX: usize = 16;
@@ -71,7 +72,7 @@ impl StartCalls {
             let Poll::Ready(Some(ended)) = self.running.poll_join_next(context) else { return };
             match ended.map_err(tokio::task::JoinError::try_into_panic) {
                 Ok(Answered { slot, generation, answer }) => {
-                    let answer = answer.map(|start| start.map(Into::into)).map_err(|error| with_causes(&*error));
+                    let answer = answer.map(|start| start.map(Into::into)).map_err(|error| hook_failed(&*error));
                     shared.state.lock().fetcher.take_start(slot, generation, answer);
                     shared.wake.notify_one();
                     shared.member_wake.notify_one();
@@ -94,4 +95,9 @@ impl StartCalls {
         self.running.spawn(async move { Answered { slot, generation, answer: call.await } });
         true
     }
+}
+
+/// Converts an error of the application's hook to the error that stops the partition.
+fn hook_failed(error: &dyn Error) -> BrokerError {
+    BrokerError::of_code(ErrorCode::InvalidRequest, format!("start_with has failed: {}", with_causes(error)))
 }

@@ -14,8 +14,8 @@ use tidelog_proto::api::peer::answer::Message as Reply;
 use tidelog_proto::api::peer::request::Message;
 use tidelog_proto::ids::BrokerId;
 use tidelog_state::metadata::{
-    Address, BootId, Broker, ClusterVersion, DirectoryId, MetadataCommand, MetadataError, MetadataState, Rack,
-    RegisterBroker,
+    Address, BootId, Broker, ClusterId, ClusterVersion, DirectoryId, MetadataCommand, MetadataError, MetadataState,
+    Rack, RegisterBroker,
 };
 use tokio::time::timeout;
 use tonic::Status;
@@ -43,6 +43,39 @@ pub struct BrokerStart {
     pub boot_counter: u64,
     /// Identifies this run of the process.
     pub boot_id: BootId,
+}
+
+/// Why the handshake of a caller was refused. The caller gets the message, and shows it to the operator.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HandshakeError<'a> {
+    #[error("the request has no handshake")]
+    Missing,
+    #[error("an id must have 16 bytes")]
+    MalformedId,
+    #[error("broker {me} belongs to cluster {cluster_id}, the caller to another")]
+    OtherCluster { me: BrokerId, cluster_id: ClusterId },
+    #[error(
+        "brokers {me} and {caller} belong to different forks of their cluster; all copies of a fork need \
+         tidelog cluster fork with the same --name and --own, and --join must name only them"
+    )]
+    OtherFork { me: BrokerId, caller: BrokerId },
+    #[error("this is broker {me}, not {wanted}")]
+    OtherBroker { me: BrokerId, wanted: BrokerId },
+    /// The metadata do not allow the caller's data directory, or this start of it.
+    #[error(transparent)]
+    Start(MetadataError),
+    /// The caller is a copy of a running broker. `address` is empty if that broker's release does not send it.
+    #[error(
+        "broker {broker} is already running{at}{address}, so this is a copy of its data directory; {FORK_ADVICE}",
+        at = if address.is_empty() { "" } else { " at " }
+    )]
+    AlreadyRunning { broker: BrokerId, address: String },
+    #[error(
+        "broker {caller} comes from a new address, {address}, with a data directory that is an older copy or lacks its \
+         file marks; to replace the broker, run tidelog cluster replace {caller}, then start it with an empty \
+         directory; {FORK_ADVICE}"
+    )]
+    MovedWithoutMarks { caller: BrokerId, address: &'a str },
 }
 
 impl BrokerStart {
@@ -90,24 +123,22 @@ impl BrokerStart {
         &self,
         introduction: Option<&peer::Introduction>,
         metadata: Option<&MetadataState>,
-    ) -> Result<BrokerId, String> {
-        let introduction = introduction.ok_or("the request has no handshake")?;
-        let id =
-            |bytes: &Bytes| <[u8; 16]>::try_from(bytes.as_ref()).map_err(|_| "an id must have 16 bytes".to_owned());
+    ) -> Result<BrokerId, HandshakeError<'static>> {
+        let introduction = introduction.ok_or(HandshakeError::Missing)?;
+        let id = |bytes: &Bytes| <[u8; 16]>::try_from(bytes.as_ref()).map_err(|_| HandshakeError::MalformedId);
+
         let me = self.identity.broker_id;
         let caller = BrokerId::new(introduction.broker_id);
         if id(&introduction.cluster_id)? != self.identity.cluster_id.get() {
-            return Err(format!("broker {me} belongs to cluster {}, the caller to another", self.identity.cluster_id));
+            return Err(HandshakeError::OtherCluster { me, cluster_id: self.identity.cluster_id });
         }
         if introduction.fork_id != self.identity.fork.id().unwrap_or(0) {
-            return Err(format!(
-                "brokers {me} and {caller} belong to different forks of their cluster; all copies of a fork need \
-                 tidelog cluster fork with the same --name and --own, and --join must name only them"
-            ));
+            return Err(HandshakeError::OtherFork { me, caller });
         }
         if introduction.to_broker_id != me.get() {
-            return Err(format!("this is broker {me}, not {}", introduction.to_broker_id));
+            return Err(HandshakeError::OtherBroker { me, wanted: BrokerId::new(introduction.to_broker_id) });
         }
+
         let directory_id = DirectoryId::new(id(&introduction.directory_id)?);
         let Some(metadata) = metadata else { return Ok(caller) };
         let Some(known) = metadata.broker(caller) else { return Ok(caller) };
@@ -123,7 +154,7 @@ impl BrokerStart {
             {
                 Ok(caller)
             }
-            start => start.map(|()| caller).map_err(|error| error.to_string()),
+            start => start.map(|()| caller).map_err(HandshakeError::Start),
         }
     }
 }
@@ -169,7 +200,7 @@ impl Peers {
 
     /// Refuses a copy of this broker, however old. Another copy may send it here to register, if this broker leads the
     /// metadata.
-    pub(crate) fn check_not_own_copy(&self, introduction: &peer::Introduction) -> Result<(), String> {
+    pub(crate) fn check_not_own_copy(&self, introduction: &peer::Introduction) -> Result<(), HandshakeError<'static>> {
         let me = self.me();
         let is_copy = introduction.directory_id == me.identity.directory_id.get()[..]
             && introduction.fork_id == me.identity.fork.id().unwrap_or(0)
@@ -178,7 +209,7 @@ impl Peers {
             return Ok(());
         }
         let address = self.0.address.as_ref().map_or_default(ToString::to_string);
-        Err(refusal_of_copy(me.identity.broker_id, &address))
+        Err(HandshakeError::AlreadyRunning { broker: me.identity.broker_id, address })
     }
 
     /// Returns why the caller must be a copy, if its original is running. That ends with the original, so the caller
@@ -188,7 +219,7 @@ impl Peers {
         caller: BrokerId,
         introduction: &peer::Introduction,
         metadata: Option<&MetadataState>,
-    ) -> Result<(), String> {
+    ) -> Result<(), HandshakeError<'static>> {
         let is_registered = registration(caller, introduction, metadata)
             .is_some_and(|known| introduction.boot_id == known.boot_id.get()[..]);
         let is_other_process =
@@ -197,16 +228,16 @@ impl Peers {
         if is_registered || !self.is_up(caller) {
             return Ok(());
         }
-        Err(refusal_of_copy(caller, &running.address))
+        Err(HandshakeError::AlreadyRunning { broker: caller, address: running.address.clone() })
     }
 
     /// Returns why the caller may be a copy, if it comes from a new address without the marks of its original.
-    pub(crate) fn check_move(
+    pub(crate) fn check_move<'a>(
         &self,
         caller: BrokerId,
-        introduction: &peer::Introduction,
+        introduction: &'a peer::Introduction,
         metadata: Option<&MetadataState>,
-    ) -> Result<(), String> {
+    ) -> Result<(), HandshakeError<'a>> {
         let Some(known) = registration(caller, introduction, metadata) else { return Ok(()) };
         // Earlier releases send neither their address nor this mark.
         let Some(mark) = introduction.current_mark else { return Ok(()) };
@@ -214,12 +245,7 @@ impl Peers {
         if !has_moved || self.0.marks.is_continued_by(caller, mark) {
             return Ok(());
         }
-        Err(format!(
-            "broker {caller} comes from a new address, {}, with a data directory that is an older copy or lacks its file \
-             marks; to replace the broker, run tidelog cluster replace {caller}, then start it with an empty directory; \
-             {FORK_ADVICE}",
-            introduction.address
-        ))
+        Err(HandshakeError::MovedWithoutMarks { caller, address: &introduction.address })
     }
 }
 
@@ -314,12 +340,6 @@ impl Peers {
     }
 }
 
-/// Earlier releases do not send their `address`, so it may be empty.
-fn refusal_of_copy(broker: BrokerId, address: &str) -> String {
-    let place = if address.is_empty() { String::new() } else { format!(" at {address}") };
-    format!("broker {broker} is already running{place}, so this is a copy of its data directory; {FORK_ADVICE}")
-}
-
 /// Returns the registration of the caller's data directory. A broker that was replaced has none yet.
 fn registration<'a>(
     caller: BrokerId,
@@ -334,7 +354,6 @@ mod tests {
     use tidelog_proto::ids::RaftIndex;
 
     use super::*;
-    use tidelog_state::metadata::ClusterId;
 
     fn start(broker_id: u32, directory: u8, boot_counter: u64) -> BrokerStart {
         let (cluster_id, directory_id) = (ClusterId::new([1; 16]), DirectoryId::new([directory; 16]));
@@ -390,5 +409,14 @@ mod tests {
         assert!(judge(&renewed, Some(&new), &old), "the caller has newer metadata");
         assert!(!judge(&renewed, None, &old) && !judge(&renewed, Some(&old), &old), "not registered anywhere");
         assert!(!judge(&second, Some(&old), &new), "a replaced directory");
+    }
+
+    #[test]
+    fn refusal_of_a_copy_names_the_address_of_the_original_only_if_it_is_known() {
+        let broker = BrokerId::new(2);
+        let refusal =
+            |address: &str| HandshakeError::AlreadyRunning { broker, address: address.to_owned() }.to_string();
+        assert!(refusal("b2:9092").starts_with("broker 2 is already running at b2:9092, so this is a copy"));
+        assert!(refusal("").starts_with("broker 2 is already running, so this is a copy"));
     }
 }

@@ -180,9 +180,14 @@ async fn try_repair(
                 Ok(()) => may_have_copy |= is_voter,
                 Err(NotProvided::Damaged) => {}
                 Err(NotProvided::Compacted) => is_compacted_elsewhere |= is_voter,
-                Err(NotProvided::Other(reason)) => {
+                Err(NotProvided::Call(status)) => {
                     may_have_copy |= is_voter;
+                    let reason = status.message();
                     tracing::debug!(partition = %log.identity, broker = %other, reason, "entries unavailable on peer");
+                }
+                Err(NotProvided::Skipped(reason)) => {
+                    may_have_copy |= is_voter;
+                    tracing::debug!(partition = %log.identity, broker = %other, %reason, "entries unavailable on peer");
                 }
             }
             if repair.missing().is_empty() {
@@ -218,8 +223,10 @@ enum NotProvided {
     Compacted,
     /// The broker's copy is damaged too.
     Damaged,
-    /// The broker is unreachable, or lacks the entries. The string says which.
-    Other(String),
+    /// The broker is unreachable, or lacks the entries.
+    Call(tonic::Status),
+    /// The broker skipped the next missing entries, because its copy of them is damaged too.
+    Skipped(RepairError),
 }
 
 /// Copies missing entries from the intact part of the damaged local segment.
@@ -246,18 +253,18 @@ async fn copy_entries(
     from: BrokerId,
     mut repair: Repair,
 ) -> Result<(Repair, Result<(), NotProvided>), SegmentRepairError> {
-    let failed = |status: &tonic::Status| match status.code() {
+    let failed = |status: tonic::Status| match status.code() {
         tonic::Code::DataLoss => Err(NotProvided::Damaged),
-        _ => Err(NotProvided::Other(status.message().to_owned())),
+        _ => Err(NotProvided::Call(status)),
     };
     let mut parts = match peers.read_log(from, log.identity, repair.missing()).await {
         Ok(parts) => parts,
-        Err(status) => return Ok((repair, failed(&status))),
+        Err(status) => return Ok((repair, failed(status))),
     };
     while let Some(part) = parts.next().await {
         let part = match part {
             Ok(part) => part,
-            Err(status) => return Ok((repair, failed(&status))),
+            Err(status) => return Ok((repair, failed(status))),
         };
         if part.is_compacted {
             return Ok((repair, Err(NotProvided::Compacted)));
@@ -270,10 +277,7 @@ async fn copy_entries(
         .await?;
         match added {
             Ok(()) => {}
-            // The broker skipped the next missing entries, because its copy of them is damaged too.
-            Err(error @ RepairError::OtherEntry { .. }) => {
-                return Ok((repair, Err(NotProvided::Other(error.to_string()))));
-            }
+            Err(error @ RepairError::OtherEntry { .. }) => return Ok((repair, Err(NotProvided::Skipped(error)))),
             Err(error) => return Err(error.into()),
         }
     }

@@ -132,7 +132,7 @@ impl Fetcher {
     }
 
     /// Starts a partition where the application has said, or stops it with the application's error.
-    pub(crate) fn take_start(&mut self, slot: Slot, generation: u32, answer: Result<Option<Position>, String>) {
+    pub(crate) fn take_start(&mut self, slot: Slot, generation: u32, answer: Result<Option<Position>, BrokerError>) {
         let assignment = &mut self.assignments[slot.0];
         if assignment.generation != generation || assignment.phase != Phase::Closed || !assignment.awaits_start {
             return;
@@ -141,8 +141,7 @@ impl Fetcher {
         match answer {
             Ok(None) => {}
             Ok(Some(start)) => assignment.seek(start),
-            Err(reason) => {
-                let error = BrokerError::of_code(ErrorCode::InvalidRequest, format!("start_with has failed: {reason}"));
+            Err(error) => {
                 assignment.fail(|topic, partition| ConsumeError::Refused { topic, partition, error });
                 self.filled.insert(slot);
             }
