@@ -4,12 +4,15 @@
 
 #![forbid(unsafe_code)]
 
+mod calls;
 mod stubs;
 
 use std::error::Error;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+
+use prost_build::Service;
 
 /// The source tree.
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
@@ -35,6 +38,9 @@ const STORED: &str = "raft/state/proto";
 
 /// The folder of the generated code for the messages that brokers store on disk.
 const STORED_CODE: &str = "raft/state/src/generated";
+
+/// The folder of the broker's table of calls.
+const CALLS_CODE: &str = "server/grpc/src/generated";
 
 /// The folder of the list of messages that the fuzzer decodes.
 const FUZZ_CODE: &str = "tests/fuzz/src/generated";
@@ -69,13 +75,17 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn generate(out: &Path) -> Result<(), Box<dyn Error>> {
     let root = Path::new(ROOT);
     let mut fuzzed = fs::read_to_string(root.join(FUZZ_CODE).join("messages.rs"))?;
+    let mut served = Vec::new();
     for (package, module) in [(PUBLISHED, "v1"), (PEER, "peer"), (OTLP, "otlp")] {
         let mut compiler = compiled(&root.join(API), &root.join(API).join(package.replace('.', "/")))?;
         let descriptors = compiler.include_source_info(false).encode_file_descriptor_set();
         fs::write(out.join(API_CODE).join(format!("{package}.bin")), descriptors)?;
-        write_code(&mut compiler, &out.join(API_CODE))?;
+        let services = write_code(&mut compiler, &out.join(API_CODE))?;
+        // Brokers only call a collector of traces.
+        served.extend(services.into_iter().filter(|service| service.package == package && package != OTLP));
         add_fuzzed(&mut fuzzed, &compiler, module);
     }
+    fs::write(out.join(CALLS_CODE).join("calls.rs"), calls::table(&served)?)?;
     fs::write(out.join(FUZZ_CODE).join("messages.rs"), fuzzed)?;
     write_code(&mut compiled(&root.join(STORED), &root.join(STORED))?, &out.join(STORED_CODE))?;
     let document = with_messages(&fs::read_to_string(root.join(DOCUMENT))?, &root.join(STORED))?;
@@ -89,16 +99,19 @@ fn compiled(include_root: &Path, folder: &Path) -> Result<protox::Compiler, Box<
     Ok(compiler)
 }
 
-/// Writes one file for each package. Comments become documentation in the code, but are not part of the descriptors.
-fn write_code(compiler: &mut protox::Compiler, out_dir: &Path) -> io::Result<()> {
+/// Writes one file for each package, and returns the services. Comments become documentation in the code, but are not
+/// part of the descriptors.
+fn write_code(compiler: &mut protox::Compiler, out_dir: &Path) -> io::Result<Vec<Service>> {
+    let stubs = stubs::Stubs::default();
     let mut generator = prost_build::Config::new();
-    generator.out_dir(out_dir).bytes(["."]).service_generator(Box::new(stubs::Stubs));
+    generator.out_dir(out_dir).bytes(["."]).service_generator(Box::new(stubs.clone()));
     for field in BOXED {
         generator.boxed(format!("{PUBLISHED}.{field}"));
     }
     let files = compiler.include_source_info(true).file_descriptor_set();
     let skipped = SECRET.map(|message| format!(".{PUBLISHED}.{message}"));
-    generator.skip_debug(skipped).compile_fds(files)
+    generator.skip_debug(skipped).compile_fds(files)?;
+    Ok(stubs.services.take())
 }
 
 /// Adds the requests and responses of a package that the fuzzer's list lacks.
@@ -152,11 +165,11 @@ mod tests {
             names.sort();
             names
         };
-        for folder in [API_CODE, STORED_CODE, FUZZ_CODE, "docs/internals"] {
+        for folder in [API_CODE, STORED_CODE, CALLS_CODE, FUZZ_CODE, "docs/internals"] {
             fs::create_dir_all(dir.path().join(folder)).unwrap();
         }
         generate(dir.path()).unwrap();
-        for folder in [API_CODE, STORED_CODE, FUZZ_CODE, "docs/internals"] {
+        for folder in [API_CODE, STORED_CODE, CALLS_CODE, FUZZ_CODE, "docs/internals"] {
             let [new, kept] = [dir.path(), Path::new(ROOT)].map(|root| root.join(folder));
             assert!(folder == "docs/internals" || names(&new) == names(&kept), "{folder} has other files");
             for name in names(&new) {

@@ -136,6 +136,10 @@ pub mod amqp_client {
             self
         }
         /// Passes messages to the exclusive queues of a broker, or waits until it knows a declaration. May be repeated.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         pub async fn relay(
             &mut self,
             request: impl tonic::IntoRequest<super::RelayRequest>,
@@ -175,6 +179,10 @@ pub mod amqp_server {
     #[async_trait]
     pub trait Amqp: std::marker::Send + std::marker::Sync + 'static {
         /// Passes messages to the exclusive queues of a broker, or waits until it knows a declaration. May be repeated.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         async fn relay(
             &self,
             request: tonic::Request<super::RelayRequest>,
@@ -1058,6 +1066,10 @@ pub mod peer_client {
             self
         }
         /// Describes the broker that listens at this address. The only call that does not require an `Introduction`.
+        ///
+        /// Permissions: nothing for the IDs of cluster and broker; the cluster secret for more.
+        /// Callers: everyone.
+        /// Usage: essential.
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
@@ -1084,6 +1096,10 @@ pub mod peer_client {
         }
         /// Exchanges Raft messages of all groups. Requests of one group are processed in order; answers are sent as soon as
         /// they are ready. The first message in each direction contains only the sender's `Introduction`.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: stream.
         pub async fn link(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Requests>,
@@ -1108,6 +1124,10 @@ pub mod peer_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Installs a snapshot of a group. Used when the leader's log no longer has the entries that the receiver lacks.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         pub async fn install_state(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::StatePart>,
@@ -1131,6 +1151,10 @@ pub mod peer_client {
         }
         /// Streams committed entries of a partition's log as they are stored, for replicas that cannot get them by
         /// replication.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: stream.
         pub async fn read_log(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadLogRequest>,
@@ -1156,6 +1180,10 @@ pub mod peer_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Proposes a command to the metadata group. The receiver must be the leader of the group.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
@@ -1198,6 +1226,10 @@ pub mod peer_server {
     #[async_trait]
     pub trait Peer: std::marker::Send + std::marker::Sync + 'static {
         /// Describes the broker that listens at this address. The only call that does not require an `Introduction`.
+        ///
+        /// Permissions: nothing for the IDs of cluster and broker; the cluster secret for more.
+        /// Callers: everyone.
+        /// Usage: essential.
         async fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
@@ -1213,11 +1245,19 @@ pub mod peer_server {
             + 'static;
         /// Exchanges Raft messages of all groups. Requests of one group are processed in order; answers are sent as soon as
         /// they are ready. The first message in each direction contains only the sender's `Introduction`.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: stream.
         async fn link(
             &self,
             request: tonic::Request<tonic::Streaming<super::Requests>>,
         ) -> std::result::Result<tonic::Response<Self::LinkStream>, tonic::Status>;
         /// Installs a snapshot of a group. Used when the leader's log no longer has the entries that the receiver lacks.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         async fn install_state(
             &self,
             request: tonic::Request<tonic::Streaming<super::StatePart>>,
@@ -1230,11 +1270,19 @@ pub mod peer_server {
             + 'static;
         /// Streams committed entries of a partition's log as they are stored, for replicas that cannot get them by
         /// replication.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: stream.
         async fn read_log(
             &self,
             request: tonic::Request<super::ReadLogRequest>,
         ) -> std::result::Result<tonic::Response<Self::ReadLogStream>, tonic::Status>;
         /// Proposes a command to the metadata group. The receiver must be the leader of the group.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         async fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
@@ -1760,6 +1808,10 @@ pub mod participation_client {
             self
         }
         /// Asks the coordinator for the number of the transaction that a partition is about to begin.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         pub async fn join_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinTransactionRequest>,
@@ -1787,6 +1839,10 @@ pub mod participation_client {
             self.inner.unary(req, path, codec).await
         }
         /// Tells the leader of partitions the outcome of a transaction.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         pub async fn apply_outcome(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyOutcomeRequest>,
@@ -1814,6 +1870,10 @@ pub mod participation_client {
             self.inner.unary(req, path, codec).await
         }
         /// Asks the coordinator about a transaction that has been open in a partition for long.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         pub async fn check_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckTransactionRequest>,
@@ -1858,6 +1918,10 @@ pub mod participation_server {
     #[async_trait]
     pub trait Participation: std::marker::Send + std::marker::Sync + 'static {
         /// Asks the coordinator for the number of the transaction that a partition is about to begin.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         async fn join_transaction(
             &self,
             request: tonic::Request<super::JoinTransactionRequest>,
@@ -1868,6 +1932,10 @@ pub mod participation_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Tells the leader of partitions the outcome of a transaction.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         async fn apply_outcome(
             &self,
             request: tonic::Request<super::ApplyOutcomeRequest>,
@@ -1878,6 +1946,10 @@ pub mod participation_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Asks the coordinator about a transaction that has been open in a partition for long.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         async fn check_transaction(
             &self,
             request: tonic::Request<super::CheckTransactionRequest>,
@@ -2320,6 +2392,10 @@ pub mod trust_client {
             self
         }
         /// Starts the authentication of this connection. The receiver proves that it knows the cluster secret.
+        ///
+        /// Permissions: nothing.
+        /// Callers: everyone.
+        /// Usage: essential.
         pub async fn challenge(
             &mut self,
             request: impl tonic::IntoRequest<super::ChallengeRequest>,
@@ -2345,6 +2421,10 @@ pub mod trust_client {
             self.inner.unary(req, path, codec).await
         }
         /// Completes the authentication. From then on, all calls on this connection come from a broker.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: everyone.
+        /// Usage: essential.
         pub async fn prove(
             &mut self,
             request: impl tonic::IntoRequest<super::ProveRequest>,
@@ -2367,6 +2447,10 @@ pub mod trust_client {
             self.inner.unary(req, path, codec).await
         }
         /// Exchanges a join token for the cluster secret. Neither of them crosses the network in clear text.
+        ///
+        /// Permissions: a join token.
+        /// Callers: everyone.
+        /// Usage: essential.
         pub async fn redeem(
             &mut self,
             request: impl tonic::IntoRequest<super::RedeemRequest>,
@@ -2389,6 +2473,10 @@ pub mod trust_client {
             self.inner.unary(req, path, codec).await
         }
         /// Waits until the receiver has applied a change of the metadata.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         pub async fn confirm(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmRequest>,
@@ -2431,6 +2519,10 @@ pub mod trust_server {
     #[async_trait]
     pub trait Trust: std::marker::Send + std::marker::Sync + 'static {
         /// Starts the authentication of this connection. The receiver proves that it knows the cluster secret.
+        ///
+        /// Permissions: nothing.
+        /// Callers: everyone.
+        /// Usage: essential.
         async fn challenge(
             &self,
             request: tonic::Request<super::ChallengeRequest>,
@@ -2441,6 +2533,10 @@ pub mod trust_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Completes the authentication. From then on, all calls on this connection come from a broker.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: everyone.
+        /// Usage: essential.
         async fn prove(
             &self,
             request: tonic::Request<super::ProveRequest>,
@@ -2448,6 +2544,10 @@ pub mod trust_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Exchanges a join token for the cluster secret. Neither of them crosses the network in clear text.
+        ///
+        /// Permissions: a join token.
+        /// Callers: everyone.
+        /// Usage: essential.
         async fn redeem(
             &self,
             request: tonic::Request<super::RedeemRequest>,
@@ -2455,6 +2555,10 @@ pub mod trust_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Waits until the receiver has applied a change of the metadata.
+        ///
+        /// Permissions: the cluster secret.
+        /// Callers: brokers.
+        /// Usage: essential.
         async fn confirm(
             &self,
             request: tonic::Request<super::ConfirmRequest>,

@@ -2026,6 +2026,8 @@ pub mod admin_client {
             self
         }
         /// Creates topics. Returns once their partitions have a leader, or after 10 s.
+        ///
+        /// Permissions: `create` on each topic, or on `cluster`.
         pub async fn create_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTopicsRequest>,
@@ -2051,6 +2053,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists topics without their partitions and configs.
+        ///
+        /// Permissions: lists the topics with `describe`.
         pub async fn list_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTopicsRequest>,
@@ -2076,6 +2080,9 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Describes topics with their partitions and configs.
+        ///
+        /// Permissions: `describe` on each topic; `describe-configs` for its configs; names the queues that hold records only
+        /// with `describe` on them, or `alter-configs` on the topic.
         pub async fn describe_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeTopicsRequest>,
@@ -2101,6 +2108,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes topics and all their records permanently.
+        ///
+        /// Permissions: `delete` on each topic.
         pub async fn delete_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTopicsRequest>,
@@ -2126,6 +2135,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Changes the configs of topics.
+        ///
+        /// Permissions: `alter-configs` on each topic.
         pub async fn alter_topic_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterTopicConfigsRequest>,
@@ -2152,6 +2163,8 @@ pub mod admin_client {
         }
         /// Adds partitions to topics. Keys may map to other partitions afterwards. Returns once the new partitions have a
         /// leader, or after 10 s.
+        ///
+        /// Permissions: `alter` on each topic.
         pub async fn create_partitions(
             &mut self,
             request: impl tonic::IntoRequest<super::CreatePartitionsRequest>,
@@ -2177,6 +2190,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes the records before an offset permanently. Must be sent to the partition leaders.
+        ///
+        /// Permissions: `delete` on each topic.
         pub async fn delete_records(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRecordsRequest>,
@@ -2202,6 +2217,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the configs of topics and brokers.
+        ///
+        /// Permissions: `describe-configs` on each topic, or on `cluster` for a broker.
         pub async fn describe_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeConfigsRequest>,
@@ -2227,6 +2244,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
+        ///
+        /// Permissions: `describe-configs` on `cluster`.
         pub async fn describe_cluster_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeClusterConfigsRequest>,
@@ -2253,6 +2272,8 @@ pub mod admin_client {
         }
         /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
         /// cluster version 4.
+        ///
+        /// Permissions: `alter-configs` on `cluster`.
         pub async fn alter_cluster_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterClusterConfigsRequest>,
@@ -2278,6 +2299,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the brokers of the cluster.
+        ///
+        /// Permissions: a login.
         pub async fn describe_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeClusterRequest>,
@@ -2303,6 +2326,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the version, disk usage, replicas and alerts of the broker that receives the call.
+        ///
+        /// Permissions: `describe` on `cluster`.
         pub async fn describe_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeBrokerRequest>,
@@ -2329,6 +2354,8 @@ pub mod admin_client {
         }
         /// Transfers the leadership of a partition to another replica. Must be sent to the leader. Returns once the new leader
         /// is elected.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
@@ -2356,6 +2383,8 @@ pub mod admin_client {
         /// Reassigns partitions to other brokers. The partition leaders move the replicas in the background;
         /// `PartitionMetadata.moving` is true until they are done. The call may be repeated, also with a new assignment, while
         /// replicas are moving.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn assign_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::AssignReplicasRequest>,
@@ -2382,6 +2411,8 @@ pub mod admin_client {
         }
         /// Changes the number of replicas of all partitions of a topic. The replicas move in the background, as after
         /// `AssignReplicas`. The call may be repeated. Needs cluster version 4.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn set_replication_factor(
             &mut self,
             request: impl tonic::IntoRequest<super::SetReplicationFactorRequest>,
@@ -2408,6 +2439,8 @@ pub mod admin_client {
         }
         /// Accepts the loss of a broker's data directory, so that the broker may start with an empty one. Its replicas are
         /// rebuilt from other brokers. A partition without another replica loses all records.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn replace_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceBrokerRequest>,
@@ -2434,6 +2467,8 @@ pub mod admin_client {
         }
         /// Removes a broker from the cluster. The first call starts to move its replicas to other brokers, in the background.
         /// Further calls return how many partitions are left, and remove the broker once there are none.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn remove_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveBrokerRequest>,
@@ -2459,6 +2494,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn spread_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::SpreadReplicasRequest>,
@@ -2485,6 +2522,9 @@ pub mod admin_client {
         }
         /// Recovers a partition from the replica on the broker that receives the call, after most of its replicas were lost
         /// permanently. Records that only the lost replicas had are lost.
+        ///
+        /// Permissions: `alter` on `cluster`, and `delete` on the topic.
+        /// Callers: rescuers.
         pub async fn recover_partition(
             &mut self,
             request: impl tonic::IntoRequest<super::RecoverPartitionRequest>,
@@ -2511,6 +2551,8 @@ pub mod admin_client {
         }
         /// Raises the cluster version to the newest one that this broker supports, which enables its features. Rejected while
         /// a registered broker does not support that version. Cannot be undone.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn upgrade_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::UpgradeClusterRequest>,
@@ -2537,6 +2579,9 @@ pub mod admin_client {
         }
         /// Injects network faults for tests: cuts the links from this broker to others. Rejected unless the broker config
         /// `allow_link_cuts` is true.
+        ///
+        /// Permissions: `alter` on `cluster`.
+        /// Callers: rescuers.
         pub async fn set_link_cuts(
             &mut self,
             request: impl tonic::IntoRequest<super::SetLinkCutsRequest>,
@@ -2562,6 +2607,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists what can be restored from the object store of tiered storage.
+        ///
+        /// Permissions: `describe` on `cluster`; lists the topics with `describe`.
         pub async fn list_tier(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTierRequest>,
@@ -2586,6 +2633,10 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Restores a topic or a cluster from the object store, step by step. Needs cluster version 4.
+        ///
+        /// Permissions: `alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; to take over a
+        /// topic's objects, `delete` on it; for queues or a whole cluster, `alter` on `security`; for its configs,
+        /// `alter-configs` on `cluster`.
         pub async fn restore_from_tier(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreFromTierRequest>,
@@ -2611,6 +2662,8 @@ pub mod admin_client {
             self.inner.unary(req, path, codec).await
         }
         /// Checks that this cluster's objects can be read.
+        ///
+        /// Permissions: `describe` on `cluster`, and `read` on the topic.
         pub async fn verify_tier(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyTierRequest>,
@@ -2637,6 +2690,8 @@ pub mod admin_client {
         }
         /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it. Needs
         /// cluster version 5.
+        ///
+        /// Permissions: `alter` on `cluster`; `describe` on it for a dry run.
         pub async fn claim_tier(
             &mut self,
             request: impl tonic::IntoRequest<super::ClaimTierRequest>,
@@ -2679,6 +2734,8 @@ pub mod admin_server {
     #[async_trait]
     pub trait Admin: std::marker::Send + std::marker::Sync + 'static {
         /// Creates topics. Returns once their partitions have a leader, or after 10 s.
+        ///
+        /// Permissions: `create` on each topic, or on `cluster`.
         async fn create_topics(
             &self,
             request: tonic::Request<super::CreateTopicsRequest>,
@@ -2689,6 +2746,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists topics without their partitions and configs.
+        ///
+        /// Permissions: lists the topics with `describe`.
         async fn list_topics(
             &self,
             request: tonic::Request<super::ListTopicsRequest>,
@@ -2699,6 +2758,9 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Describes topics with their partitions and configs.
+        ///
+        /// Permissions: `describe` on each topic; `describe-configs` for its configs; names the queues that hold records only
+        /// with `describe` on them, or `alter-configs` on the topic.
         async fn describe_topics(
             &self,
             request: tonic::Request<super::DescribeTopicsRequest>,
@@ -2709,6 +2771,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Deletes topics and all their records permanently.
+        ///
+        /// Permissions: `delete` on each topic.
         async fn delete_topics(
             &self,
             request: tonic::Request<super::DeleteTopicsRequest>,
@@ -2719,6 +2783,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Changes the configs of topics.
+        ///
+        /// Permissions: `alter-configs` on each topic.
         async fn alter_topic_configs(
             &self,
             request: tonic::Request<super::AlterTopicConfigsRequest>,
@@ -2730,6 +2796,8 @@ pub mod admin_server {
         }
         /// Adds partitions to topics. Keys may map to other partitions afterwards. Returns once the new partitions have a
         /// leader, or after 10 s.
+        ///
+        /// Permissions: `alter` on each topic.
         async fn create_partitions(
             &self,
             request: tonic::Request<super::CreatePartitionsRequest>,
@@ -2740,6 +2808,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Deletes the records before an offset permanently. Must be sent to the partition leaders.
+        ///
+        /// Permissions: `delete` on each topic.
         async fn delete_records(
             &self,
             request: tonic::Request<super::DeleteRecordsRequest>,
@@ -2750,6 +2820,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the configs of topics and brokers.
+        ///
+        /// Permissions: `describe-configs` on each topic, or on `cluster` for a broker.
         async fn describe_configs(
             &self,
             request: tonic::Request<super::DescribeConfigsRequest>,
@@ -2760,6 +2832,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
+        ///
+        /// Permissions: `describe-configs` on `cluster`.
         async fn describe_cluster_configs(
             &self,
             request: tonic::Request<super::DescribeClusterConfigsRequest>,
@@ -2771,6 +2845,8 @@ pub mod admin_server {
         }
         /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
         /// cluster version 4.
+        ///
+        /// Permissions: `alter-configs` on `cluster`.
         async fn alter_cluster_configs(
             &self,
             request: tonic::Request<super::AlterClusterConfigsRequest>,
@@ -2781,6 +2857,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the brokers of the cluster.
+        ///
+        /// Permissions: a login.
         async fn describe_cluster(
             &self,
             request: tonic::Request<super::DescribeClusterRequest>,
@@ -2791,6 +2869,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Returns the version, disk usage, replicas and alerts of the broker that receives the call.
+        ///
+        /// Permissions: `describe` on `cluster`.
         async fn describe_broker(
             &self,
             request: tonic::Request<super::DescribeBrokerRequest>,
@@ -2802,6 +2882,8 @@ pub mod admin_server {
         }
         /// Transfers the leadership of a partition to another replica. Must be sent to the leader. Returns once the new leader
         /// is elected.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
@@ -2814,6 +2896,8 @@ pub mod admin_server {
         /// Reassigns partitions to other brokers. The partition leaders move the replicas in the background;
         /// `PartitionMetadata.moving` is true until they are done. The call may be repeated, also with a new assignment, while
         /// replicas are moving.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn assign_replicas(
             &self,
             request: tonic::Request<super::AssignReplicasRequest>,
@@ -2825,6 +2909,8 @@ pub mod admin_server {
         }
         /// Changes the number of replicas of all partitions of a topic. The replicas move in the background, as after
         /// `AssignReplicas`. The call may be repeated. Needs cluster version 4.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn set_replication_factor(
             &self,
             request: tonic::Request<super::SetReplicationFactorRequest>,
@@ -2836,6 +2922,8 @@ pub mod admin_server {
         }
         /// Accepts the loss of a broker's data directory, so that the broker may start with an empty one. Its replicas are
         /// rebuilt from other brokers. A partition without another replica loses all records.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn replace_broker(
             &self,
             request: tonic::Request<super::ReplaceBrokerRequest>,
@@ -2847,6 +2935,8 @@ pub mod admin_server {
         }
         /// Removes a broker from the cluster. The first call starts to move its replicas to other brokers, in the background.
         /// Further calls return how many partitions are left, and remove the broker once there are none.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn remove_broker(
             &self,
             request: tonic::Request<super::RemoveBrokerRequest>,
@@ -2857,6 +2947,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn spread_replicas(
             &self,
             request: tonic::Request<super::SpreadReplicasRequest>,
@@ -2868,6 +2960,9 @@ pub mod admin_server {
         }
         /// Recovers a partition from the replica on the broker that receives the call, after most of its replicas were lost
         /// permanently. Records that only the lost replicas had are lost.
+        ///
+        /// Permissions: `alter` on `cluster`, and `delete` on the topic.
+        /// Callers: rescuers.
         async fn recover_partition(
             &self,
             request: tonic::Request<super::RecoverPartitionRequest>,
@@ -2879,6 +2974,8 @@ pub mod admin_server {
         }
         /// Raises the cluster version to the newest one that this broker supports, which enables its features. Rejected while
         /// a registered broker does not support that version. Cannot be undone.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn upgrade_cluster(
             &self,
             request: tonic::Request<super::UpgradeClusterRequest>,
@@ -2890,6 +2987,9 @@ pub mod admin_server {
         }
         /// Injects network faults for tests: cuts the links from this broker to others. Rejected unless the broker config
         /// `allow_link_cuts` is true.
+        ///
+        /// Permissions: `alter` on `cluster`.
+        /// Callers: rescuers.
         async fn set_link_cuts(
             &self,
             request: tonic::Request<super::SetLinkCutsRequest>,
@@ -2900,6 +3000,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists what can be restored from the object store of tiered storage.
+        ///
+        /// Permissions: `describe` on `cluster`; lists the topics with `describe`.
         async fn list_tier(
             &self,
             request: tonic::Request<super::ListTierRequest>,
@@ -2910,6 +3012,10 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Restores a topic or a cluster from the object store, step by step. Needs cluster version 4.
+        ///
+        /// Permissions: `alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; to take over a
+        /// topic's objects, `delete` on it; for queues or a whole cluster, `alter` on `security`; for its configs,
+        /// `alter-configs` on `cluster`.
         async fn restore_from_tier(
             &self,
             request: tonic::Request<super::RestoreFromTierRequest>,
@@ -2920,6 +3026,8 @@ pub mod admin_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Checks that this cluster's objects can be read.
+        ///
+        /// Permissions: `describe` on `cluster`, and `read` on the topic.
         async fn verify_tier(
             &self,
             request: tonic::Request<super::VerifyTierRequest>,
@@ -2931,6 +3039,8 @@ pub mod admin_server {
         }
         /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it. Needs
         /// cluster version 5.
+        ///
+        /// Permissions: `alter` on `cluster`; `describe` on it for a dry run.
         async fn claim_tier(
             &self,
             request: tonic::Request<super::ClaimTierRequest>,
@@ -5150,6 +5260,9 @@ pub mod broker_client {
         /// client closes its side, the broker processes the received batches, sends all acks and ends the call with OK. If the
         /// stream ends earlier, batches without an ack may or may not be appended: an idempotent producer resends them. A
         /// broker with too many bytes in flight stops reading from the stream, which slows the client down.
+        ///
+        /// Permissions: `write` on the topic of each batch, and on its transactional id.
+        /// Usage: produce.
         pub async fn produce(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
@@ -5179,6 +5292,9 @@ pub mod broker_client {
         /// pushes batches while the client has credit, alternating between partitions, and sends nothing while there are no
         /// new records. An error closes its partition, not the stream. When the client closes its side, the broker ends the
         /// call with OK.
+        ///
+        /// Permissions: `read` on each topic.
+        /// Usage: fetch.
         pub async fn fetch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::FetchRequest>,
@@ -5201,6 +5317,8 @@ pub mod broker_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Returns offsets of partitions: the earliest, the latest, or the first at or after a timestamp.
+        ///
+        /// Permissions: `describe` on each topic.
         pub async fn list_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
@@ -5226,6 +5344,9 @@ pub mod broker_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the brokers, the topics and the leaders of their partitions.
+        ///
+        /// Permissions: `describe` on each topic; `create` to create a missing one.
+        /// Usage: essential.
         pub async fn metadata(
             &mut self,
             request: impl tonic::IntoRequest<super::MetadataRequest>,
@@ -5251,6 +5372,9 @@ pub mod broker_client {
             self.inner.unary(req, path, codec).await
         }
         /// Assigns a producer id to an idempotent producer, so that its retries append no duplicates.
+        ///
+        /// Permissions: a login.
+        /// Usage: essential.
         pub async fn init_producer_id(
             &mut self,
             request: impl tonic::IntoRequest<super::InitProducerIdRequest>,
@@ -5278,6 +5402,9 @@ pub mod broker_client {
         /// Appends plain records, which the broker groups into batches. Not idempotent: a retry after a lost response may
         /// append duplicates. Any broker accepts the records and forwards them to the partition leaders. They fail with
         /// NOT_LEADER or LEADER_NOT_AVAILABLE while the leader changes or is unreachable.
+        ///
+        /// Permissions: `write` on the topic.
+        /// Usage: produce.
         pub async fn produce_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ProduceRecordsRequest>,
@@ -5303,6 +5430,9 @@ pub mod broker_client {
             self.inner.unary(req, path, codec).await
         }
         /// Streams plain records of one partition. gRPC controls the flow: the broker sends as fast as the client reads.
+        ///
+        /// Permissions: `read` on the topic.
+        /// Usage: fetch.
         pub async fn fetch_records(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchRecordsRequest>,
@@ -5358,6 +5488,9 @@ pub mod broker_server {
         /// client closes its side, the broker processes the received batches, sends all acks and ends the call with OK. If the
         /// stream ends earlier, batches without an ack may or may not be appended: an idempotent producer resends them. A
         /// broker with too many bytes in flight stops reading from the stream, which slows the client down.
+        ///
+        /// Permissions: `write` on the topic of each batch, and on its transactional id.
+        /// Usage: produce.
         async fn produce(
             &self,
             request: tonic::Request<tonic::Streaming<super::ProduceRequest>>,
@@ -5374,11 +5507,16 @@ pub mod broker_server {
         /// pushes batches while the client has credit, alternating between partitions, and sends nothing while there are no
         /// new records. An error closes its partition, not the stream. When the client closes its side, the broker ends the
         /// call with OK.
+        ///
+        /// Permissions: `read` on each topic.
+        /// Usage: fetch.
         async fn fetch(
             &self,
             request: tonic::Request<tonic::Streaming<super::FetchRequest>>,
         ) -> std::result::Result<tonic::Response<Self::FetchStream>, tonic::Status>;
         /// Returns offsets of partitions: the earliest, the latest, or the first at or after a timestamp.
+        ///
+        /// Permissions: `describe` on each topic.
         async fn list_offsets(
             &self,
             request: tonic::Request<super::ListOffsetsRequest>,
@@ -5387,6 +5525,9 @@ pub mod broker_server {
             tonic::Status,
         >;
         /// Returns the brokers, the topics and the leaders of their partitions.
+        ///
+        /// Permissions: `describe` on each topic; `create` to create a missing one.
+        /// Usage: essential.
         async fn metadata(
             &self,
             request: tonic::Request<super::MetadataRequest>,
@@ -5395,6 +5536,9 @@ pub mod broker_server {
             tonic::Status,
         >;
         /// Assigns a producer id to an idempotent producer, so that its retries append no duplicates.
+        ///
+        /// Permissions: a login.
+        /// Usage: essential.
         async fn init_producer_id(
             &self,
             request: tonic::Request<super::InitProducerIdRequest>,
@@ -5405,6 +5549,9 @@ pub mod broker_server {
         /// Appends plain records, which the broker groups into batches. Not idempotent: a retry after a lost response may
         /// append duplicates. Any broker accepts the records and forwards them to the partition leaders. They fail with
         /// NOT_LEADER or LEADER_NOT_AVAILABLE while the leader changes or is unreachable.
+        ///
+        /// Permissions: `write` on the topic.
+        /// Usage: produce.
         async fn produce_records(
             &self,
             request: tonic::Request<super::ProduceRecordsRequest>,
@@ -5419,6 +5566,9 @@ pub mod broker_server {
             + std::marker::Send
             + 'static;
         /// Streams plain records of one partition. gRPC controls the flow: the broker sends as fast as the client reads.
+        ///
+        /// Permissions: `read` on the topic.
+        /// Usage: fetch.
         async fn fetch_records(
             &self,
             request: tonic::Request<super::FetchRecordsRequest>,
@@ -6449,6 +6599,9 @@ pub mod groups_client {
         /// a heartbeat response for that long must stop reading, as its partitions may have been reassigned. The call fails
         /// with UNKNOWN_MEMBER_ID if the member is no longer in the group, and with FENCED_INSTANCE_ID if another member
         /// joined with the same instance id.
+        ///
+        /// Permissions: `read` on the group and on each topic; a pattern matches only topics with `read`.
+        /// Usage: stream.
         pub async fn join(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::JoinRequest>,
@@ -6471,6 +6624,9 @@ pub mod groups_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Commits offsets for a group without members. Fails with NON_EMPTY_GROUP otherwise: members commit on their stream.
+        ///
+        /// Permissions: `read` on the group and on each topic.
+        /// Usage: essential.
         pub async fn commit_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitOffsetsRequest>,
@@ -6496,6 +6652,8 @@ pub mod groups_client {
             self.inner.unary(req, path, codec).await
         }
         /// Describes one group. Fails with GROUP_ID_NOT_FOUND if it does not exist.
+        ///
+        /// Permissions: `describe` on the group; names only the topics with `describe`.
         pub async fn describe_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeGroupRequest>,
@@ -6522,6 +6680,8 @@ pub mod groups_client {
         }
         /// Lists the groups that this broker coordinates. Fails with COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no
         /// leader, because the lists of all brokers together would lack its groups.
+        ///
+        /// Permissions: lists the groups with `describe`.
         pub async fn list_groups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListGroupsRequest>,
@@ -6547,6 +6707,8 @@ pub mod groups_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes committed offsets of partitions that are not assigned to a member.
+        ///
+        /// Permissions: `delete` on the group, and `read` on each topic.
         pub async fn delete_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteOffsetsRequest>,
@@ -6572,6 +6734,8 @@ pub mod groups_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a group without members, including its offsets. Fails with NON_EMPTY_GROUP otherwise.
+        ///
+        /// Permissions: `delete` on the group.
         pub async fn delete_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
@@ -6630,11 +6794,17 @@ pub mod groups_server {
         /// a heartbeat response for that long must stop reading, as its partitions may have been reassigned. The call fails
         /// with UNKNOWN_MEMBER_ID if the member is no longer in the group, and with FENCED_INSTANCE_ID if another member
         /// joined with the same instance id.
+        ///
+        /// Permissions: `read` on the group and on each topic; a pattern matches only topics with `read`.
+        /// Usage: stream.
         async fn join(
             &self,
             request: tonic::Request<tonic::Streaming<super::JoinRequest>>,
         ) -> std::result::Result<tonic::Response<Self::JoinStream>, tonic::Status>;
         /// Commits offsets for a group without members. Fails with NON_EMPTY_GROUP otherwise: members commit on their stream.
+        ///
+        /// Permissions: `read` on the group and on each topic.
+        /// Usage: essential.
         async fn commit_offsets(
             &self,
             request: tonic::Request<super::CommitOffsetsRequest>,
@@ -6643,6 +6813,8 @@ pub mod groups_server {
             tonic::Status,
         >;
         /// Describes one group. Fails with GROUP_ID_NOT_FOUND if it does not exist.
+        ///
+        /// Permissions: `describe` on the group; names only the topics with `describe`.
         async fn describe_group(
             &self,
             request: tonic::Request<super::DescribeGroupRequest>,
@@ -6652,6 +6824,8 @@ pub mod groups_server {
         >;
         /// Lists the groups that this broker coordinates. Fails with COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no
         /// leader, because the lists of all brokers together would lack its groups.
+        ///
+        /// Permissions: lists the groups with `describe`.
         async fn list_groups(
             &self,
             request: tonic::Request<super::ListGroupsRequest>,
@@ -6660,6 +6834,8 @@ pub mod groups_server {
             tonic::Status,
         >;
         /// Deletes committed offsets of partitions that are not assigned to a member.
+        ///
+        /// Permissions: `delete` on the group, and `read` on each topic.
         async fn delete_offsets(
             &self,
             request: tonic::Request<super::DeleteOffsetsRequest>,
@@ -6668,6 +6844,8 @@ pub mod groups_server {
             tonic::Status,
         >;
         /// Deletes a group without members, including its offsets. Fails with NON_EMPTY_GROUP otherwise.
+        ///
+        /// Permissions: `delete` on the group.
         async fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
@@ -7647,6 +7825,9 @@ pub mod mirrors_client {
             self
         }
         /// Creates or changes a mirror, after every running broker has reached its source.
+        ///
+        /// Permissions: `alter` on `cluster`; the mirror then needs its owner's `create`, `write` and `read` on topics, `read`
+        /// on groups and `alter` on queues; a standby also needs `alter` on `security`.
         pub async fn put_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::PutMirrorRequest>,
@@ -7672,6 +7853,8 @@ pub mod mirrors_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists the mirrors with their topics.
+        ///
+        /// Permissions: lists the topics with `describe`; `describe` on `cluster` for the settings.
         pub async fn list_mirrors(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMirrorsRequest>,
@@ -7697,6 +7880,8 @@ pub mod mirrors_client {
             self.inner.unary(req, path, codec).await
         }
         /// Reports the progress of a mirror.
+        ///
+        /// Permissions: `describe` on `cluster`; lists the topics and groups with `describe`.
         pub async fn describe_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeMirrorRequest>,
@@ -7722,6 +7907,8 @@ pub mod mirrors_client {
             self.inner.unary(req, path, codec).await
         }
         /// Pauses or resumes a mirror.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn pause_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::PauseMirrorRequest>,
@@ -7747,6 +7934,8 @@ pub mod mirrors_client {
             self.inner.unary(req, path, codec).await
         }
         /// Ends the copy of topics, and opens them for producers. Repeat the call until it waits for nothing.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn promote_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteMirrorRequest>,
@@ -7772,6 +7961,8 @@ pub mod mirrors_client {
             self.inner.unary(req, path, codec).await
         }
         /// Compares a part of a partition with the source.
+        ///
+        /// Permissions: `alter` on `cluster`, and `describe` on the topic.
         pub async fn verify_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyMirrorRequest>,
@@ -7797,6 +7988,8 @@ pub mod mirrors_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a mirror whose topics are all promoted. The topics stay.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn delete_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteMirrorRequest>,
@@ -7822,6 +8015,8 @@ pub mod mirrors_client {
             self.inner.unary(req, path, codec).await
         }
         /// Checks that the called broker can reach a source.
+        ///
+        /// Permissions: `alter` on `cluster`.
         pub async fn check_mirror_source(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckMirrorSourceRequest>,
@@ -7847,6 +8042,8 @@ pub mod mirrors_client {
             self.inner.unary(req, path, codec).await
         }
         /// Checks a new mirror, and lists the topics of this cluster that must be deleted for it. Changes nothing.
+        ///
+        /// Permissions: as `PutMirror`.
         pub async fn plan_replacement(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanReplacementRequest>,
@@ -7873,6 +8070,8 @@ pub mod mirrors_client {
         }
         /// Returns this cluster's users, roles, rules, quotas, password verifiers and token hashes, for its standby. Needs
         /// cluster version 5, and TLS once there is a user.
+        ///
+        /// Permissions: `read` on `security` and TLS, even in an open cluster once it has a user.
         pub async fn export_logins(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportLoginsRequest>,
@@ -7915,6 +8114,9 @@ pub mod mirrors_server {
     #[async_trait]
     pub trait Mirrors: std::marker::Send + std::marker::Sync + 'static {
         /// Creates or changes a mirror, after every running broker has reached its source.
+        ///
+        /// Permissions: `alter` on `cluster`; the mirror then needs its owner's `create`, `write` and `read` on topics, `read`
+        /// on groups and `alter` on queues; a standby also needs `alter` on `security`.
         async fn put_mirror(
             &self,
             request: tonic::Request<super::PutMirrorRequest>,
@@ -7925,6 +8127,8 @@ pub mod mirrors_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists the mirrors with their topics.
+        ///
+        /// Permissions: lists the topics with `describe`; `describe` on `cluster` for the settings.
         async fn list_mirrors(
             &self,
             request: tonic::Request<super::ListMirrorsRequest>,
@@ -7935,6 +8139,8 @@ pub mod mirrors_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Reports the progress of a mirror.
+        ///
+        /// Permissions: `describe` on `cluster`; lists the topics and groups with `describe`.
         async fn describe_mirror(
             &self,
             request: tonic::Request<super::DescribeMirrorRequest>,
@@ -7945,6 +8151,8 @@ pub mod mirrors_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Pauses or resumes a mirror.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn pause_mirror(
             &self,
             request: tonic::Request<super::PauseMirrorRequest>,
@@ -7955,6 +8163,8 @@ pub mod mirrors_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Ends the copy of topics, and opens them for producers. Repeat the call until it waits for nothing.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn promote_mirror(
             &self,
             request: tonic::Request<super::PromoteMirrorRequest>,
@@ -7965,6 +8175,8 @@ pub mod mirrors_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Compares a part of a partition with the source.
+        ///
+        /// Permissions: `alter` on `cluster`, and `describe` on the topic.
         async fn verify_mirror(
             &self,
             request: tonic::Request<super::VerifyMirrorRequest>,
@@ -7975,6 +8187,8 @@ pub mod mirrors_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Deletes a mirror whose topics are all promoted. The topics stay.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn delete_mirror(
             &self,
             request: tonic::Request<super::DeleteMirrorRequest>,
@@ -7985,6 +8199,8 @@ pub mod mirrors_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Checks that the called broker can reach a source.
+        ///
+        /// Permissions: `alter` on `cluster`.
         async fn check_mirror_source(
             &self,
             request: tonic::Request<super::CheckMirrorSourceRequest>,
@@ -7995,6 +8211,8 @@ pub mod mirrors_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Checks a new mirror, and lists the topics of this cluster that must be deleted for it. Changes nothing.
+        ///
+        /// Permissions: as `PutMirror`.
         async fn plan_replacement(
             &self,
             request: tonic::Request<super::PlanReplacementRequest>,
@@ -8006,6 +8224,8 @@ pub mod mirrors_server {
         }
         /// Returns this cluster's users, roles, rules, quotas, password verifiers and token hashes, for its standby. Needs
         /// cluster version 5, and TLS once there is a user.
+        ///
+        /// Permissions: `read` on `security` and TLS, even in an open cluster once it has a user.
         async fn export_logins(
             &self,
             request: tonic::Request<super::ExportLoginsRequest>,
@@ -9746,6 +9966,9 @@ pub mod queues_client {
         ///
         /// A member opens one stream to each broker that leads a partition of the queue's topic. The stream serves all
         /// partitions that the broker leads, now and later. The first request is `open`; the member then grants credit.
+        ///
+        /// Permissions: `read` on the queue and on its topic; to accept in a transaction, `write` on its id.
+        /// Usage: fetch.
         pub async fn consume(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ConsumeRequest>,
@@ -9770,6 +9993,12 @@ pub mod queues_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Creates a queue, or changes the configs of an existing one. Idempotent.
+        ///
+        /// Permissions: `alter` on the queue and `read` on its topic; for a new dead-letter topic also `write` on that, and
+        /// `create` if it is missing. To make the queue refuse records, `alter-configs` on the topic. To set `share_group`,
+        /// `alter` on that group. To raise `retention_hold_ms` above 7 days, `alter-configs` on the topic, unless it sets
+        /// `queue_hold_max_ms`. To become the owner, `write` on the dead-letter topic; to name another owner, `alter` on
+        /// `security`. If nothing changes, `describe` on the queue and on its topic.
         pub async fn put_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::PutQueueRequest>,
@@ -9795,6 +10024,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
+        ///
+        /// Permissions: `delete` on the queue.
         pub async fn delete_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteQueueRequest>,
@@ -9820,6 +10051,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists all queues, by name.
+        ///
+        /// Permissions: lists the queues with `describe`, each with the names of its topics.
         pub async fn list_queues(
             &mut self,
             request: impl tonic::IntoRequest<super::ListQueuesRequest>,
@@ -9845,6 +10078,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Describes the partitions of a queue that this broker leads.
+        ///
+        /// Permissions: `describe` on the queue.
         pub async fn describe_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeQueueRequest>,
@@ -9870,6 +10105,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
+        ///
+        /// Permissions: describes the queues with `describe`.
         pub async fn describe_queues(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeQueuesRequest>,
@@ -9896,6 +10133,9 @@ pub mod queues_client {
         }
         /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
         /// leader; other brokers return NOT_LEADER.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
+        /// Usage: fetch.
         pub async fn list_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRecordsRequest>,
@@ -9922,6 +10162,8 @@ pub mod queues_client {
         }
         /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
         /// Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
         pub async fn change_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRecordsRequest>,
@@ -9948,6 +10190,8 @@ pub mod queues_client {
         }
         /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
         /// locks in the partition are revoked. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
         pub async fn seek_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::SeekQueueRequest>,
@@ -9973,6 +10217,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue, and `describe` on its topic.
         pub async fn await_record(
             &mut self,
             request: impl tonic::IntoRequest<super::AwaitRecordRequest>,
@@ -9998,6 +10244,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
+        ///
+        /// Permissions: `describe` on the queue, and `read` on its topic.
         pub async fn export_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportQueueRequest>,
@@ -10024,6 +10272,8 @@ pub mod queues_client {
         }
         /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
         /// no later records, which could overtake these. Idempotent. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
         pub async fn import_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::ImportQueueRequest>,
@@ -10049,6 +10299,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
+        ///
+        /// Permissions: `alter` on the queue, and `write` on its topic.
         pub async fn put_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::PutScheduleRequest>,
@@ -10074,6 +10326,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a schedule. The tasks that it has submitted stay.
+        ///
+        /// Permissions: `alter` on the queue.
         pub async fn delete_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteScheduleRequest>,
@@ -10099,6 +10353,8 @@ pub mod queues_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists the schedules of a queue, by name.
+        ///
+        /// Permissions: `describe` on the queue; to see the tasks, `read` on its topic.
         pub async fn list_schedules(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSchedulesRequest>,
@@ -10150,11 +10406,20 @@ pub mod queues_server {
         ///
         /// A member opens one stream to each broker that leads a partition of the queue's topic. The stream serves all
         /// partitions that the broker leads, now and later. The first request is `open`; the member then grants credit.
+        ///
+        /// Permissions: `read` on the queue and on its topic; to accept in a transaction, `write` on its id.
+        /// Usage: fetch.
         async fn consume(
             &self,
             request: tonic::Request<tonic::Streaming<super::ConsumeRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ConsumeStream>, tonic::Status>;
         /// Creates a queue, or changes the configs of an existing one. Idempotent.
+        ///
+        /// Permissions: `alter` on the queue and `read` on its topic; for a new dead-letter topic also `write` on that, and
+        /// `create` if it is missing. To make the queue refuse records, `alter-configs` on the topic. To set `share_group`,
+        /// `alter` on that group. To raise `retention_hold_ms` above 7 days, `alter-configs` on the topic, unless it sets
+        /// `queue_hold_max_ms`. To become the owner, `write` on the dead-letter topic; to name another owner, `alter` on
+        /// `security`. If nothing changes, `describe` on the queue and on its topic.
         async fn put_queue(
             &self,
             request: tonic::Request<super::PutQueueRequest>,
@@ -10163,6 +10428,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
+        ///
+        /// Permissions: `delete` on the queue.
         async fn delete_queue(
             &self,
             request: tonic::Request<super::DeleteQueueRequest>,
@@ -10171,6 +10438,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Lists all queues, by name.
+        ///
+        /// Permissions: lists the queues with `describe`, each with the names of its topics.
         async fn list_queues(
             &self,
             request: tonic::Request<super::ListQueuesRequest>,
@@ -10179,6 +10448,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Describes the partitions of a queue that this broker leads.
+        ///
+        /// Permissions: `describe` on the queue.
         async fn describe_queue(
             &self,
             request: tonic::Request<super::DescribeQueueRequest>,
@@ -10187,6 +10458,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
+        ///
+        /// Permissions: describes the queues with `describe`.
         async fn describe_queues(
             &self,
             request: tonic::Request<super::DescribeQueuesRequest>,
@@ -10196,6 +10469,9 @@ pub mod queues_server {
         >;
         /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
         /// leader; other brokers return NOT_LEADER.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
+        /// Usage: fetch.
         async fn list_records(
             &self,
             request: tonic::Request<super::ListRecordsRequest>,
@@ -10205,6 +10481,8 @@ pub mod queues_server {
         >;
         /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
         /// Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
         async fn change_records(
             &self,
             request: tonic::Request<super::ChangeRecordsRequest>,
@@ -10214,6 +10492,8 @@ pub mod queues_server {
         >;
         /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
         /// locks in the partition are revoked. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
         async fn seek_queue(
             &self,
             request: tonic::Request<super::SeekQueueRequest>,
@@ -10222,6 +10502,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue, and `describe` on its topic.
         async fn await_record(
             &self,
             request: tonic::Request<super::AwaitRecordRequest>,
@@ -10230,6 +10512,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
+        ///
+        /// Permissions: `describe` on the queue, and `read` on its topic.
         async fn export_queue(
             &self,
             request: tonic::Request<super::ExportQueueRequest>,
@@ -10239,6 +10523,8 @@ pub mod queues_server {
         >;
         /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
         /// no later records, which could overtake these. Idempotent. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
         async fn import_queue(
             &self,
             request: tonic::Request<super::ImportQueueRequest>,
@@ -10247,6 +10533,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
+        ///
+        /// Permissions: `alter` on the queue, and `write` on its topic.
         async fn put_schedule(
             &self,
             request: tonic::Request<super::PutScheduleRequest>,
@@ -10255,6 +10543,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Deletes a schedule. The tasks that it has submitted stay.
+        ///
+        /// Permissions: `alter` on the queue.
         async fn delete_schedule(
             &self,
             request: tonic::Request<super::DeleteScheduleRequest>,
@@ -10263,6 +10553,8 @@ pub mod queues_server {
             tonic::Status,
         >;
         /// Lists the schedules of a queue, by name.
+        ///
+        /// Permissions: `describe` on the queue; to see the tasks, `read` on its topic.
         async fn list_schedules(
             &self,
             request: tonic::Request<super::ListSchedulesRequest>,
@@ -11689,6 +11981,10 @@ pub mod security_client {
             self
         }
         /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
+        ///
+        /// Permissions: nothing.
+        /// Callers: everyone.
+        /// Usage: essential.
         pub async fn login(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LoginRequest>,
@@ -11713,6 +12009,9 @@ pub mod security_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Describes the caller.
+        ///
+        /// Permissions: a login.
+        /// Usage: essential.
         pub async fn describe_caller(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeCallerRequest>,
@@ -11738,6 +12037,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Creates a user.
+        ///
+        /// Permissions: `alter` on `security`.
         pub async fn create_user(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateUserRequest>,
@@ -11763,6 +12064,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Changes a user. Users may change their own password within five minutes after a login.
+        ///
+        /// Permissions: `alter` on `security`; for the own password, a login in the last five minutes.
         pub async fn alter_user(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterUserRequest>,
@@ -11788,6 +12091,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a user with its rules and tokens.
+        ///
+        /// Permissions: `alter` on `security`.
         pub async fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
@@ -11813,6 +12118,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists the users.
+        ///
+        /// Permissions: `describe` on `security`.
         pub async fn list_users(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
@@ -11838,6 +12145,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Creates a role.
+        ///
+        /// Permissions: `alter` on `security`.
         pub async fn create_role(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRoleRequest>,
@@ -11863,6 +12172,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Deletes a role with its rules, and takes it from all users.
+        ///
+        /// Permissions: `alter` on `security`.
         pub async fn delete_role(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRoleRequest>,
@@ -11888,6 +12199,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists the roles, including those that are built in.
+        ///
+        /// Permissions: `describe` on `security`.
         pub async fn list_roles(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRolesRequest>,
@@ -11913,6 +12226,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Adds and removes rules of a user or role, atomically. Idempotent.
+        ///
+        /// Permissions: `alter` on `security`.
         pub async fn change_rules(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRulesRequest>,
@@ -11938,6 +12253,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Evaluates the rules for a user, whatever the access mode.
+        ///
+        /// Permissions: `describe` on `security`.
         pub async fn check_access(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckAccessRequest>,
@@ -11963,6 +12280,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Creates an API token. Users may create their own after a login with a password.
+        ///
+        /// Permissions: `alter` on `security`; for an own token, a login by password.
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
@@ -11988,6 +12307,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Revokes an API token. Users may revoke their own.
+        ///
+        /// Permissions: `alter` on `security`; for an own token, a login by password.
         pub async fn delete_token(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTokenRequest>,
@@ -12013,6 +12334,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
+        ///
+        /// Permissions: `describe` on `security`; otherwise lists the own tokens.
         pub async fn list_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
@@ -12038,6 +12361,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Creates a token with which one new broker gets the cluster secret.
+        ///
+        /// Permissions: `alter` on `security`, even in an open cluster.
         pub async fn create_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJoinTokenRequest>,
@@ -12063,6 +12388,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Sets which callers the cluster serves.
+        ///
+        /// Permissions: `alter` on `security`.
         pub async fn set_access(
             &mut self,
             request: impl tonic::IntoRequest<super::SetAccessRequest>,
@@ -12088,6 +12415,8 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
+        ///
+        /// Permissions: `describe` on `cluster`.
         pub async fn describe_access(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeAccessRequest>,
@@ -12113,6 +12442,9 @@ pub mod security_client {
             self.inner.unary(req, path, codec).await
         }
         /// Sets the quota of a user, or the default quota.
+        ///
+        /// Permissions: `alter-configs` on `cluster`.
+        /// Usage: essential.
         pub async fn set_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotaRequest>,
@@ -12161,11 +12493,18 @@ pub mod security_server {
             + std::marker::Send
             + 'static;
         /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
+        ///
+        /// Permissions: nothing.
+        /// Callers: everyone.
+        /// Usage: essential.
         async fn login(
             &self,
             request: tonic::Request<tonic::Streaming<super::LoginRequest>>,
         ) -> std::result::Result<tonic::Response<Self::LoginStream>, tonic::Status>;
         /// Describes the caller.
+        ///
+        /// Permissions: a login.
+        /// Usage: essential.
         async fn describe_caller(
             &self,
             request: tonic::Request<super::DescribeCallerRequest>,
@@ -12174,21 +12513,29 @@ pub mod security_server {
             tonic::Status,
         >;
         /// Creates a user.
+        ///
+        /// Permissions: `alter` on `security`.
         async fn create_user(
             &self,
             request: tonic::Request<super::CreateUserRequest>,
         ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
         /// Changes a user. Users may change their own password within five minutes after a login.
+        ///
+        /// Permissions: `alter` on `security`; for the own password, a login in the last five minutes.
         async fn alter_user(
             &self,
             request: tonic::Request<super::AlterUserRequest>,
         ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
         /// Deletes a user with its rules and tokens.
+        ///
+        /// Permissions: `alter` on `security`.
         async fn delete_user(
             &self,
             request: tonic::Request<super::DeleteUserRequest>,
         ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
         /// Lists the users.
+        ///
+        /// Permissions: `describe` on `security`.
         async fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
@@ -12197,16 +12544,22 @@ pub mod security_server {
             tonic::Status,
         >;
         /// Creates a role.
+        ///
+        /// Permissions: `alter` on `security`.
         async fn create_role(
             &self,
             request: tonic::Request<super::CreateRoleRequest>,
         ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
         /// Deletes a role with its rules, and takes it from all users.
+        ///
+        /// Permissions: `alter` on `security`.
         async fn delete_role(
             &self,
             request: tonic::Request<super::DeleteRoleRequest>,
         ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
         /// Lists the roles, including those that are built in.
+        ///
+        /// Permissions: `describe` on `security`.
         async fn list_roles(
             &self,
             request: tonic::Request<super::ListRolesRequest>,
@@ -12215,11 +12568,15 @@ pub mod security_server {
             tonic::Status,
         >;
         /// Adds and removes rules of a user or role, atomically. Idempotent.
+        ///
+        /// Permissions: `alter` on `security`.
         async fn change_rules(
             &self,
             request: tonic::Request<super::ChangeRulesRequest>,
         ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
         /// Evaluates the rules for a user, whatever the access mode.
+        ///
+        /// Permissions: `describe` on `security`.
         async fn check_access(
             &self,
             request: tonic::Request<super::CheckAccessRequest>,
@@ -12228,6 +12585,8 @@ pub mod security_server {
             tonic::Status,
         >;
         /// Creates an API token. Users may create their own after a login with a password.
+        ///
+        /// Permissions: `alter` on `security`; for an own token, a login by password.
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -12236,11 +12595,15 @@ pub mod security_server {
             tonic::Status,
         >;
         /// Revokes an API token. Users may revoke their own.
+        ///
+        /// Permissions: `alter` on `security`; for an own token, a login by password.
         async fn delete_token(
             &self,
             request: tonic::Request<super::DeleteTokenRequest>,
         ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
         /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
+        ///
+        /// Permissions: `describe` on `security`; otherwise lists the own tokens.
         async fn list_tokens(
             &self,
             request: tonic::Request<super::ListTokensRequest>,
@@ -12249,6 +12612,8 @@ pub mod security_server {
             tonic::Status,
         >;
         /// Creates a token with which one new broker gets the cluster secret.
+        ///
+        /// Permissions: `alter` on `security`, even in an open cluster.
         async fn create_join_token(
             &self,
             request: tonic::Request<super::CreateJoinTokenRequest>,
@@ -12257,11 +12622,15 @@ pub mod security_server {
             tonic::Status,
         >;
         /// Sets which callers the cluster serves.
+        ///
+        /// Permissions: `alter` on `security`.
         async fn set_access(
             &self,
             request: tonic::Request<super::SetAccessRequest>,
         ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
         /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
+        ///
+        /// Permissions: `describe` on `cluster`.
         async fn describe_access(
             &self,
             request: tonic::Request<super::DescribeAccessRequest>,
@@ -12270,6 +12639,9 @@ pub mod security_server {
             tonic::Status,
         >;
         /// Sets the quota of a user, or the default quota.
+        ///
+        /// Permissions: `alter-configs` on `cluster`.
+        /// Usage: essential.
         async fn set_quota(
             &self,
             request: tonic::Request<super::SetQuotaRequest>,
@@ -13593,6 +13965,8 @@ pub mod transactions_client {
         }
         /// Makes the caller the only producer of a transactional id. Fences the former producer, and aborts its open
         /// transaction.
+        ///
+        /// Permissions: `write` on the transactional id.
         pub async fn init_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::InitTransactionsRequest>,
@@ -13620,6 +13994,9 @@ pub mod transactions_client {
         /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
         /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
         /// it has left, and with INVALID_PRODUCER_EPOCH if the transaction has ended. The producer must then abort.
+        ///
+        /// Permissions: as `InitTransactions`, and `read` on the consumer group and on each topic.
+        /// Usage: essential.
         pub async fn send_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::SendOffsetsRequest>,
@@ -13651,6 +14028,9 @@ pub mod transactions_client {
         /// A commit fails with TRANSACTION_ABORTABLE if the timeout or an operator has aborted the transaction: an abort then
         /// returns the next transaction. It fails with INVALID_TXN_STATE if the transaction is empty. Both outcomes fail with
         /// PRODUCER_FENCED if another producer has taken over the id.
+        ///
+        /// Permissions: as `InitTransactions`.
+        /// Usage: essential.
         pub async fn end_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::EndTransactionRequest>,
@@ -13677,6 +14057,8 @@ pub mod transactions_client {
         }
         /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
         /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
+        ///
+        /// Permissions: lists the ids with `describe`; names only the topics with `describe`.
         pub async fn list_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
@@ -13702,6 +14084,8 @@ pub mod transactions_client {
             self.inner.unary(req, path, codec).await
         }
         /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
+        ///
+        /// Permissions: as `InitTransactions`.
         pub async fn abort_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
@@ -13728,6 +14112,8 @@ pub mod transactions_client {
         }
         /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
         /// transaction. The next `InitTransactions` gets a new producer id.
+        ///
+        /// Permissions: as `InitTransactions`.
         pub async fn delete_transactional_id(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTransactionalIdRequest>,
@@ -13755,6 +14141,8 @@ pub mod transactions_client {
             self.inner.unary(req, path, codec).await
         }
         /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
+        ///
+        /// Permissions: lists the topics with `describe`; names the ids as `ListTransactions`.
         pub async fn list_open_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOpenTransactionsRequest>,
@@ -13783,6 +14171,8 @@ pub mod transactions_client {
         }
         /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
         /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
+        ///
+        /// Permissions: `alter` on `cluster`, and `describe` on the topic.
         pub async fn end_orphaned_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::EndOrphanedTransactionRequest>,
@@ -13828,6 +14218,8 @@ pub mod transactions_server {
     pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
         /// Makes the caller the only producer of a transactional id. Fences the former producer, and aborts its open
         /// transaction.
+        ///
+        /// Permissions: `write` on the transactional id.
         async fn init_transactions(
             &self,
             request: tonic::Request<super::InitTransactionsRequest>,
@@ -13840,6 +14232,9 @@ pub mod transactions_server {
         /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
         /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
         /// it has left, and with INVALID_PRODUCER_EPOCH if the transaction has ended. The producer must then abort.
+        ///
+        /// Permissions: as `InitTransactions`, and `read` on the consumer group and on each topic.
+        /// Usage: essential.
         async fn send_offsets(
             &self,
             request: tonic::Request<super::SendOffsetsRequest>,
@@ -13856,6 +14251,9 @@ pub mod transactions_server {
         /// A commit fails with TRANSACTION_ABORTABLE if the timeout or an operator has aborted the transaction: an abort then
         /// returns the next transaction. It fails with INVALID_TXN_STATE if the transaction is empty. Both outcomes fail with
         /// PRODUCER_FENCED if another producer has taken over the id.
+        ///
+        /// Permissions: as `InitTransactions`.
+        /// Usage: essential.
         async fn end_transaction(
             &self,
             request: tonic::Request<super::EndTransactionRequest>,
@@ -13867,6 +14265,8 @@ pub mod transactions_server {
         }
         /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
         /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
+        ///
+        /// Permissions: lists the ids with `describe`; names only the topics with `describe`.
         async fn list_transactions(
             &self,
             request: tonic::Request<super::ListTransactionsRequest>,
@@ -13877,6 +14277,8 @@ pub mod transactions_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
+        ///
+        /// Permissions: as `InitTransactions`.
         async fn abort_transaction(
             &self,
             request: tonic::Request<super::AbortTransactionRequest>,
@@ -13888,6 +14290,8 @@ pub mod transactions_server {
         }
         /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
         /// transaction. The next `InitTransactions` gets a new producer id.
+        ///
+        /// Permissions: as `InitTransactions`.
         async fn delete_transactional_id(
             &self,
             request: tonic::Request<super::DeleteTransactionalIdRequest>,
@@ -13898,6 +14302,8 @@ pub mod transactions_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
+        ///
+        /// Permissions: lists the topics with `describe`; names the ids as `ListTransactions`.
         async fn list_open_transactions(
             &self,
             request: tonic::Request<super::ListOpenTransactionsRequest>,
@@ -13909,6 +14315,8 @@ pub mod transactions_server {
         }
         /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
         /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
+        ///
+        /// Permissions: `alter` on `cluster`, and `describe` on the topic.
         async fn end_orphaned_transaction(
             &self,
             request: tonic::Request<super::EndOrphanedTransactionRequest>,

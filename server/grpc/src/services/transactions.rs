@@ -24,6 +24,9 @@ macro_rules! transaction_calls {
         { $($call:ident($request:ident) -> $response:ident $(, with $field:ident)?;)* }
         { $($module:ident::$of_peer:ident($asked:ident) -> $answer:ident $(, with $peer_field:ident)?;)* }
     ) => {
+        crate::handles_all!(TransactionsCall: $($call),*);
+        crate::handles_all!(ParticipationCall: $($of_peer),*);
+
         #[tonic::async_trait]
         impl Transactions for TransactionsService {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
