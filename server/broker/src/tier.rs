@@ -4,7 +4,8 @@
 //! `cold` reads the objects.
 //!
 //! - `rounds`: runs a round for each led partition that has work
-//! - `leader`: what one leader of a partition knows and does; its steps are `upload`, `publish` and `sweep`
+//! - `leader`: what one leader of a partition knows and does: it uploads, publishes the manifest, and deletes
+//! - `uplink`: the memory and the rate that all uploads of a broker share
 //! - `plan`, `export`: which entries are due, and their objects
 //! - `tail`: seals segments, and deletes uploaded ones from the brokers
 //! - `grace`: keeps the objects of a topic whose retention was shortened
@@ -23,6 +24,7 @@ mod purge;
 mod rounds;
 pub(crate) mod store_id;
 pub(crate) mod tail;
+mod uplink;
 
 use std::sync::Arc;
 

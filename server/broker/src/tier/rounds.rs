@@ -9,8 +9,9 @@ use tidelog_log::LogIdentity;
 use tidelog_raft::ReplicatedLog as _;
 use tokio::sync::Semaphore;
 
-use super::leader::{Leader, Uplink};
+use super::leader::Leader;
 use super::monitor::{replicas, tick};
+use super::uplink::Uplink;
 use crate::replicas::Node;
 use crate::restore::LeaseHolder;
 
