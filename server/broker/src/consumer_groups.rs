@@ -10,8 +10,7 @@
 //! - `sessions`: member sessions, revoked partitions, and the last assignment sent to each member
 //! - `member`: the stream of one member
 //! - `heartbeats`, `handover`: Kafka clients that are members without a stream (KIP-848)
-//! - `classic`: groups of Kafka clients that compute their own assignment
-//! - `mixed`: classic members in a group that also has others
+//! - `classic`: Kafka clients with the classic protocol, alone or beside other members
 //! - `share`: the members of share groups, which read queues
 //! - `commits`: which offsets a member may commit
 //! - `pattern`: subscriptions by a regular expression
@@ -36,7 +35,6 @@ mod handover;
 pub mod heartbeats;
 pub mod lag;
 mod member;
-mod mixed;
 pub mod offsets;
 mod pattern;
 mod rebalance;
@@ -60,7 +58,7 @@ use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::coordinator::{
     ConsumerGroup, CoordinatorCommand, CoordinatorState, GroupChange, GroupError, GroupOutcome,
 };
-use tidelog_raft::metadata::MetadataState;
+use tidelog_raft::metadata::{ClusterVersion, MetadataState};
 use tidelog_raft::{ClusterClock, CoordinateError, Coordinator, Group};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -241,6 +239,35 @@ impl Groups {
 
     pub fn stored_ids(&self) -> Vec<GroupId> {
         self.coordinator.look(|groups| groups.groups().map(|(group_id, _)| group_id.clone()).collect())
+    }
+
+    /// Checks whether a consumer group has this name, even one whose first members are still joining.
+    pub fn is_consumer_group(&self, group_id: &GroupId) -> bool {
+        self.stored(group_id).is_some()
+            || self
+                .classic
+                .lock()
+                .as_ref()
+                .is_some_and(|classic| classic.get(group_id).is_some_and(|it| it.current().is_some()))
+    }
+
+    /// Checks whether a share group has this name. Configs alone do not take it from a consumer group.
+    pub fn is_share_group(&self, group_id: &GroupId) -> bool {
+        let is_stored = self.metadata.borrow().share_group(group_id).is_some();
+        (is_stored || self.has_share_members(group_id)) && !self.is_consumer_group(group_id)
+    }
+
+    /// Checks whether a member has missed its rebalance timeout.
+    fn is_late(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
+        self.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_late(group_id, member_id))
+    }
+
+    fn has_member(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
+        self.coordinator.look(|groups| groups.group(group_id).is_some_and(|group| group.member(member_id).is_some()))
+    }
+
+    fn has_fourth_version(&self) -> bool {
+        self.metadata.borrow().cluster_version() >= Some(ClusterVersion::FOURTH)
     }
 
     pub async fn change(&self, group_id: &GroupId, change: GroupChange) -> Result<GroupOutcome, CoordinateError> {

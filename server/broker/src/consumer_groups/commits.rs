@@ -6,13 +6,11 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::RaftIndex;
 use tidelog_raft::coordinator::{CommittedOffset, Committer, ConsumerGroup, GroupChange, GroupEpoch, StagedBy};
-use tidelog_raft::metadata::ClusterVersion;
 use tokio::time::Instant;
 
 use super::Groups;
-use super::classic::{Claim, Refusal};
+use super::classic::{Claim, Refusal, check_claim};
 use super::heartbeats::full_epoch;
-use super::mixed::check_claim;
 
 type Offsets = BTreeMap<LogIdentity, CommittedOffset>;
 
@@ -25,10 +23,6 @@ pub struct Author {
 }
 
 impl Groups {
-    pub(super) fn has_fourth_version(&self) -> bool {
-        self.metadata.borrow().cluster_version() >= Some(ClusterVersion::FOURTH)
-    }
-
     /// Checks that a Kafka client of either protocol may commit as a member.
     pub fn author(&self, group_id: &GroupId, claim: &Claim) -> Result<Author, Refusal> {
         let Some(group) = self.assigned_group(group_id) else {

@@ -342,15 +342,6 @@ impl Membership {
 }
 
 impl Groups {
-    /// Checks whether a member has missed its rebalance timeout.
-    pub(super) fn is_late(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
-        self.sessions.lock().as_ref().is_some_and(|sessions| sessions.is_late(group_id, member_id))
-    }
-
-    fn has_member(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
-        self.coordinator.look(|groups| groups.group(group_id).is_some_and(|group| group.member(member_id).is_some()))
-    }
-
     /// Returns the error that ends a member's stream. For example, another broker may coordinate the group now, a newer
     /// process may have taken the member's instance ID, or the member's session may have expired.
     fn not_member(&self, subscription: &Subscription) -> v1::Error {

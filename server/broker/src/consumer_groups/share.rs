@@ -113,22 +113,6 @@ impl Groups {
             members.remove(id);
         }
     }
-
-    /// Checks whether a consumer group has this name, even one whose first members are still joining.
-    pub fn is_consumer_group(&self, group_id: &GroupId) -> bool {
-        self.stored(group_id).is_some()
-            || self
-                .classic
-                .lock()
-                .as_ref()
-                .is_some_and(|classic| classic.get(group_id).is_some_and(|it| it.current().is_some()))
-    }
-
-    /// Checks whether a share group has this name. Configs alone do not take it from a consumer group.
-    pub fn is_share_group(&self, group_id: &GroupId) -> bool {
-        let is_stored = self.metadata.borrow().share_group(group_id).is_some();
-        (is_stored || self.has_share_members(group_id)) && !self.is_consumer_group(group_id)
-    }
 }
 
 /// Lists the share groups that this broker coordinates, and whether each has members.
