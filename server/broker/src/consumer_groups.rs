@@ -75,6 +75,7 @@ use expiry::IdleGroups;
 pub(crate) use member::coordinate_error;
 use rebalance::{Patterns, Plan};
 use sessions::Sessions;
+use share::ShareMembers;
 
 /// Interval between two checks for expired sessions. An expiry is detected at most this late.
 const TICK: Duration = Duration::from_millis(500);
@@ -127,7 +128,7 @@ impl Feature for ConsumerGroups {
             removals: node.plane.metrics.removals(),
             sessions: Mutex::default(),
             classic: Mutex::default(),
-            share: Mutex::default(),
+            share: ShareMembers::default(),
             wake_classic: Notify::new(),
             patterns: Mutex::default(),
             wake: Notify::new(),
@@ -157,8 +158,7 @@ pub struct Groups {
     sessions: Mutex<Option<Sessions>>,
     /// The groups of Kafka clients, with the same rules as for `sessions`.
     classic: Mutex<Option<ClassicGroups>>,
-    /// The members of share groups, with the same rules for the lock.
-    share: Mutex<share::Rosters>,
+    share: ShareMembers,
     /// Wakes the coordinator's task when a group of Kafka clients has changed.
     wake_classic: Notify,
     /// The cache of compiled topic patterns. Used only by the coordinator's task.
@@ -210,7 +210,7 @@ impl Groups {
             // Dropping the sessions ends every member's stream.
             *self.sessions.lock() = None;
             *self.classic.lock() = None;
-            *self.share.lock() = share::Rosters::default();
+            self.share.clear();
         }
     }
 
@@ -230,6 +230,11 @@ impl Groups {
     /// Returns the replicated state of all groups and transactional ids of this coordinator.
     pub const fn replicated(&self) -> &Coordinator {
         &self.coordinator
+    }
+
+    /// Returns the members of the share groups, which are not replicated.
+    pub const fn share_members(&self) -> &ShareMembers {
+        &self.share
     }
 
     /// Returns the replicated state of a group.
@@ -254,7 +259,7 @@ impl Groups {
     /// Checks whether a share group has this name. Configs alone do not take it from a consumer group.
     pub fn is_share_group(&self, group_id: &GroupId) -> bool {
         let is_stored = self.metadata.borrow().share_group(group_id).is_some();
-        (is_stored || self.has_share_members(group_id)) && !self.is_consumer_group(group_id)
+        (is_stored || self.share.has_any(group_id)) && !self.is_consumer_group(group_id)
     }
 
     /// Checks whether a member has missed its rebalance timeout.

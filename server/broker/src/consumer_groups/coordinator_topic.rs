@@ -152,7 +152,7 @@ impl Node {
         let is_queue = self.metadata.state().borrow().queue(group_id).is_some();
         let has_position = |group: &ShareGroup| !group.queues.is_empty() || !group.handovers.is_empty();
         let has_topics = self.metadata.state().borrow().share_group(group_id).is_some_and(has_position);
-        let is_shared = has_topics || groups.has_share_members(group_id);
+        let is_shared = has_topics || groups.share.has_any(group_id);
         if (is_queue || is_shared) && groups.coordinator.look(|state| state.group(group_id).is_none()) {
             let kind = if is_shared { "share group" } else { "queue" };
             let message = format!("{group_id} is the name of a {kind}; choose another name for the consumer group");

@@ -117,6 +117,33 @@ impl Subscription {
         };
         access.until(renew).boxed()
     }
+
+    /// Returns the error that ends a member's stream. For example, another broker may coordinate the group now, a newer
+    /// process may have taken the member's instance ID, or the member's session may have expired.
+    fn not_member(&self, groups: &Groups) -> v1::Error {
+        let Subscription { group_id, member_id, member, .. } = self;
+        let is_late = groups.sessions.lock().as_ref().map(|sessions| sessions.is_late(group_id, member_id));
+        if is_late != Some(true) && (is_late.is_none() || groups.has_member(group_id, member_id)) {
+            return not_leader(groups);
+        }
+        let successor = groups.coordinator.look(|state| {
+            let instance_id = member.instance_id.as_ref()?;
+            state.group(group_id)?.instance(instance_id).filter(|holder| *holder != member_id).cloned()
+        });
+        match successor {
+            Some(successor) => v1::Error::new(
+                ErrorCode::FencedInstanceId,
+                format!("member {successor} joined with the same instance id and replaced {member_id}"),
+            ),
+            None => v1::Error::new(
+                ErrorCode::UnknownMemberId,
+                format!(
+                    "member {member_id} is not in group {group_id}: its session expired, it did not release a revoked \
+                     partition in time, or it left"
+                ),
+            ),
+        }
+    }
 }
 
 /// A member that has joined its group, and the state of its stream.
@@ -142,7 +169,7 @@ impl Membership {
     ) -> Result<Self, v1::Error> {
         let Subscription { group_id, member_id, member, is_rejoin, .. } = &subscription;
         if groups.is_late(group_id, member_id) || *is_rejoin && !groups.has_member(group_id, member_id) {
-            return Err(groups.not_member(&subscription));
+            return Err(subscription.not_member(&groups));
         }
         let join = GroupChange::Join { member_id: member_id.clone(), member: member.clone() };
         groups.change(group_id, join).await.map_err(|error| coordinate_error(&error))?;
@@ -180,7 +207,7 @@ impl Membership {
                 },
                 changed = self.assignments.changed() => {
                     if changed.is_err() {
-                        let gone = self.groups.not_member(&self.subscription);
+                        let gone = self.subscription.not_member(&self.groups);
                         return Err(CallError::from(gone));
                     }
                     let reading = self.assignments.borrow_and_update().clone();
@@ -201,7 +228,7 @@ impl Membership {
     /// Processes a request. Fails if a newer stream has replaced this one.
     async fn take(&mut self, request: v1::JoinRequest) -> Result<Option<v1::join_response::Event>, CallError> {
         if !self.record_heartbeat(false) {
-            return Err(CallError::from(self.groups.not_member(&self.subscription)));
+            return Err(CallError::from(self.subscription.not_member(&self.groups)));
         }
         match request.step {
             None => Err(reply_error::invalid_request("the request of the member is empty", None)),
@@ -254,7 +281,7 @@ impl Membership {
     fn refusal(&self, error: &CoordinateError) -> CallError {
         CallError::from(match error {
             CoordinateError::Refused(GroupError::UnknownGroup { .. } | GroupError::UnknownMember { .. }) => {
-                self.groups.not_member(&self.subscription)
+                self.subscription.not_member(&self.groups)
             }
             error => coordinate_error(error),
         })
@@ -337,35 +364,6 @@ impl Membership {
             epoch: reading.epoch.get().get(),
             heartbeat_interval_ms: u32::try_from(interval.as_millis()).unwrap_or(u32::MAX),
             topics,
-        }
-    }
-}
-
-impl Groups {
-    /// Returns the error that ends a member's stream. For example, another broker may coordinate the group now, a newer
-    /// process may have taken the member's instance ID, or the member's session may have expired.
-    fn not_member(&self, subscription: &Subscription) -> v1::Error {
-        let Subscription { group_id, member_id, member, .. } = subscription;
-        let is_late = self.sessions.lock().as_ref().map(|sessions| sessions.is_late(group_id, member_id));
-        if is_late != Some(true) && (is_late.is_none() || self.has_member(group_id, member_id)) {
-            return not_leader(self);
-        }
-        let successor = self.coordinator.look(|groups| {
-            let instance_id = member.instance_id.as_ref()?;
-            groups.group(group_id)?.instance(instance_id).filter(|holder| *holder != member_id).cloned()
-        });
-        match successor {
-            Some(successor) => v1::Error::new(
-                ErrorCode::FencedInstanceId,
-                format!("member {successor} joined with the same instance id and replaced {member_id}"),
-            ),
-            None => v1::Error::new(
-                ErrorCode::UnknownMemberId,
-                format!(
-                    "member {member_id} is not in group {group_id}: its session expired, it did not release a revoked \
-                     partition in time, or it left"
-                ),
-            ),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::RunningTime;
@@ -47,12 +48,55 @@ pub struct TooManyMembers;
 
 /// The members of each share group of one coordinator.
 #[derive(Debug, Default)]
-pub(super) struct Rosters(BTreeMap<GroupId, BTreeMap<MemberId, Session>>);
+pub struct ShareMembers(Mutex<Rosters>);
+
+/// The sessions of each group. An expired session stays until the next `prune`, so every query must skip it.
+#[derive(Debug, Default)]
+struct Rosters(BTreeMap<GroupId, BTreeMap<MemberId, Session>>);
 
 #[derive(Debug)]
 struct Session {
     member: Subscriber,
     expires: Instant,
+}
+
+impl ShareMembers {
+    pub fn get(&self, group_id: &GroupId, id: &MemberId) -> Option<Subscriber> {
+        let rosters = self.0.lock();
+        let session = rosters.0.get(group_id)?.get(id)?;
+        (session.expires > Instant::now()).then(|| session.member.clone())
+    }
+
+    pub fn of_group(&self, group_id: &GroupId) -> BTreeMap<MemberId, Subscriber> {
+        self.0.lock().alive(group_id, Instant::now()).map(|(id, member)| (id.clone(), member.clone())).collect()
+    }
+
+    pub fn has_any(&self, group_id: &GroupId) -> bool {
+        self.0.lock().alive(group_id, Instant::now()).next().is_some()
+    }
+
+    /// Adds or replaces a member, which expires after `timeout`.
+    pub fn put(
+        &self,
+        group_id: &GroupId,
+        id: MemberId,
+        member: Subscriber,
+        timeout: Duration,
+    ) -> Result<(), TooManyMembers> {
+        let now = Instant::now();
+        self.0.lock().put(group_id, id, Session { member, expires: now + timeout }, now)
+    }
+
+    pub fn remove(&self, group_id: &GroupId, id: &MemberId) {
+        if let Some(members) = self.0.lock().0.get_mut(group_id) {
+            members.remove(id);
+        }
+    }
+
+    /// Forgets all members. They join again at the next coordinator.
+    pub(super) fn clear(&self) {
+        *self.0.lock() = Rosters::default();
+    }
 }
 
 impl Rosters {
@@ -81,50 +125,16 @@ impl Rosters {
     }
 }
 
-impl Groups {
-    pub fn share_member(&self, group_id: &GroupId, id: &MemberId) -> Option<Subscriber> {
-        let rosters = self.share.lock();
-        let session = rosters.0.get(group_id)?.get(id)?;
-        (session.expires > Instant::now()).then(|| session.member.clone())
-    }
-
-    pub fn share_members(&self, group_id: &GroupId) -> BTreeMap<MemberId, Subscriber> {
-        self.share.lock().alive(group_id, Instant::now()).map(|(id, member)| (id.clone(), member.clone())).collect()
-    }
-
-    pub fn has_share_members(&self, group_id: &GroupId) -> bool {
-        self.share.lock().alive(group_id, Instant::now()).next().is_some()
-    }
-
-    /// Adds or replaces a member, which expires after `timeout`.
-    pub fn put_share_member(
-        &self,
-        group_id: &GroupId,
-        id: MemberId,
-        member: Subscriber,
-        timeout: Duration,
-    ) -> Result<(), TooManyMembers> {
-        let now = Instant::now();
-        self.share.lock().put(group_id, id, Session { member, expires: now + timeout }, now)
-    }
-
-    pub fn remove_share_member(&self, group_id: &GroupId, id: &MemberId) {
-        if let Some(members) = self.share.lock().0.get_mut(group_id) {
-            members.remove(id);
-        }
-    }
-}
-
 /// Lists the share groups that this broker coordinates, and whether each has members.
 pub fn list(node: &Node) -> BTreeMap<GroupId, bool> {
     let state = node.metadata.state().borrow().clone();
     let mut names: Vec<_> = state.share_groups().map(|(name, _)| name.clone()).collect();
     for groups in node.all_groups() {
-        names.extend(groups.share.lock().0.keys().cloned());
+        names.extend(groups.share.0.lock().0.keys().cloned());
     }
     let listed = |name: GroupId| {
         let groups = coordinator(node, &name).filter(|groups| groups.is_share_group(&name))?;
-        let has_members = groups.has_share_members(&name);
+        let has_members = groups.share.has_any(&name);
         Some((name, has_members))
     };
     names.into_iter().filter_map(listed).collect()
@@ -136,12 +146,12 @@ fn coordinator(node: &Node, name: &GroupId) -> Option<Arc<Groups>> {
 
 /// Removes the expired members and the unused groups that this broker coordinates.
 pub(super) async fn expire(node: &Node) {
-    node.all_groups().iter().for_each(|groups| groups.share.lock().prune(Instant::now()));
+    node.all_groups().iter().for_each(|groups| groups.share.0.lock().prune(Instant::now()));
     let Some(now) = node.clock().running() else { return };
     let state = node.metadata.state().borrow().clone();
     for (name, group) in state.share_groups() {
         let Some(groups) = coordinator(node, name) else { continue };
-        let after = aged(group, groups.has_share_members(name), &now);
+        let after = aged(group, groups.share.has_any(name), &now);
         if after.as_ref() == Some(group) {
             continue;
         }

@@ -57,7 +57,7 @@ pub(super) async fn delete(call: &Call, groups: &Groups, permit: &Permit<DeleteG
 async fn describe_one(call: &Call, name: &str, with_operations: bool) -> Result<DescribedGroup, Failure> {
     let (groups, permit) = coordinator::<DescribeGroup>(call, name).await?;
     check_exists(&groups, permit.target())?;
-    let members = groups.share_members(permit.target());
+    let members = groups.share_members().of_group(permit.target());
     let epoch = members.values().map(|member| member.epoch).max().unwrap_or(0);
     Ok(DescribedGroup {
         group_state: state_name(!members.is_empty()),
@@ -100,7 +100,7 @@ fn check_exists(groups: &Groups, name: &GroupId) -> Result<(), Failure> {
 }
 
 fn check_empty(groups: &Groups, name: &GroupId) -> Result<(), Failure> {
-    if groups.has_share_members(name) {
+    if groups.share_members().has_any(name) {
         return Err(Failure::new(ErrorCode::NonEmptyGroup, format!("share group {name} has members")));
     }
     Ok(())

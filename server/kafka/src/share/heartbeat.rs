@@ -64,10 +64,10 @@ async fn served(call: &Call, request: Request) -> Result<Response, Failure> {
     let id = MemberId::new(request.member_id.as_str()).map_err(|error| invalid(format!("member ID: {error}")))?;
     let member_id = Some(id.to_string());
     if request.member_epoch == -1 {
-        groups.remove_share_member(group_id, &id);
+        groups.share_members().remove(group_id, &id);
         return Ok(Response { member_id, member_epoch: -1, ..Default::default() });
     }
-    let mut member = updated(call, groups.share_member(group_id, &id), &request)?;
+    let mut member = updated(call, groups.share_members().get(group_id, &id), &request)?;
     let assignment = assignment(call, &permit, &member).await?;
     if member.epoch == 0 || assignment != member.assignment {
         member.epoch = member.epoch.saturating_add(1);
@@ -90,7 +90,7 @@ async fn served(call: &Call, request: Request) -> Result<Response, Failure> {
         assignment: Nullable(is_news.then(|| Assignment { topic_partitions: topics.collect() })),
         ..Default::default()
     };
-    let put = groups.put_share_member(group_id, id, member, configs::session_timeout(&call.node, group));
+    let put = groups.share_members().put(group_id, id, member, configs::session_timeout(&call.node, group));
     put.map(|()| response).map_err(|error| Failure { message: Some(error.to_string()), ..Refusal::Full.into() })
 }
 
