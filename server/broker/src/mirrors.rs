@@ -17,8 +17,8 @@ use tidelog_raft::metadata::MetadataState;
 use tidelog_raft::{Group, Hold, ReplicatedLog as _, RunningTime};
 use tokio::time::timeout;
 
-pub use self::changes::{Changes, SourceOwner, SourceQueue, SourceSchedule, SourceTopic};
-pub use self::target::{Reserved, Target};
+pub use self::changes::{ChangeError, Changes, SourceOwner, SourceQueue, SourceSchedule, SourceTopic};
+pub use self::target::{Reserved, Target, UnreadableCopy};
 use crate::replicas::Node;
 use crate::replicas::feature::Feature;
 

@@ -7,6 +7,7 @@ mod promote;
 mod replace;
 mod verify;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,8 +66,9 @@ calls! {
     verify::verify_mirror(VerifyMirrorRequest) -> VerifyMirrorResponse;
 }
 
-fn invalid(message: impl Into<String>) -> v1::Error {
-    v1::Error::new(ErrorCode::InvalidRequest, message)
+/// Returns an error that the client does not retry.
+fn invalid(reason: impl Display) -> v1::Error {
+    v1::Error::new(ErrorCode::InvalidRequest, reason.to_string())
 }
 
 fn mirror_name(text: &str) -> Result<Name, v1::Error> {

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use tidelog_broker::mirrors::Target;
+use tidelog_broker::mirrors::{Target, UnreadableCopy};
 use tidelog_broker::replicas::Node;
 use tidelog_proto::batch::{BatchError, Record, RecordBatch};
 use tidelog_proto::ids::Offset;
@@ -21,6 +21,17 @@ pub(crate) struct Comparison {
     pub(crate) difference: Option<(Offset, &'static str)>,
 }
 
+/// Why the two sides could not be compared. It says nothing about whether they differ.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CompareError {
+    #[error(transparent)]
+    Read(#[from] UnreadableCopy),
+    #[error("the records before offset {end} cannot be compared: {error}")]
+    Undecodable { end: Offset, error: BatchError },
+    #[error("the broker is shutting down")]
+    ShuttingDown,
+}
+
 /// Compares as much of `offsets` as a fetch at their start has returned.
 pub(crate) async fn with_copy(
     node: &Node,
@@ -28,7 +39,7 @@ pub(crate) async fn with_copy(
     theirs: Committed,
     offsets: Range<Offset>,
     is_compacted: bool,
-) -> Result<Comparison, String> {
+) -> Result<Comparison, CompareError> {
     let end = offsets.end.min(theirs.next_offset);
     let mut ours = Vec::new();
     let mut reached = offsets.start;
@@ -41,8 +52,8 @@ pub(crate) async fn with_copy(
         }
     }
     let compared = node.plane.blocking.run(move || compare(ours, theirs.batches, offsets.start..reached, is_compacted));
-    let compared = compared.await.ok_or("the broker is shutting down")?;
-    compared.map_err(|error| format!("the records before offset {reached} cannot be compared: {error}"))
+    let compared = compared.await.ok_or(CompareError::ShuttingDown)?;
+    compared.map_err(|error| CompareError::Undecodable { end: reached, error })
 }
 
 fn compare(

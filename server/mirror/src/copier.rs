@@ -4,6 +4,7 @@
 //! A leader copies only after it has brought its metadata up to date in its own epoch. So it knows of any promotion for
 //! which an earlier leader has ended the copy, and never copies behind the record of a producer.
 
+mod error;
 mod link;
 mod partition;
 mod writer;
@@ -21,8 +22,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::error::CopyError;
 use self::partition::Assignment;
-use crate::progress::Problem;
 use crate::run::{ROUND_INTERVAL, Run, TopicCopy};
 use crate::source::error::{SourceError, UNKNOWN_TOPIC};
 use crate::source::layout::Layout;
@@ -104,9 +105,10 @@ async fn confirm_leaderships(run: &Run, confirmed: &mut BTreeMap<LogIdentity, Ta
     }
     match run.changes.catch_up().await {
         Ok(()) => *confirmed = led,
-        Err(reason) => {
+        Err(error) => {
+            let problem = CopyError::OutdatedMetadata(error).to_problem();
             for log in led.into_keys().filter(|log| !confirmed.contains_key(log)) {
-                run.progress.note_problem(log, format!("the new leader cannot read this cluster's metadata: {reason}"));
+                run.progress.note_problem(log, problem.clone());
             }
         }
     }
@@ -118,6 +120,7 @@ fn plan(run: &Run, led: &BTreeMap<LogIdentity, Target>, found: &Found) -> BTreeM
     let mut plan = BTreeMap::<_, Vec<_>>::new();
     for copy in run.topics_in(&state, MirrorPhase::Copying) {
         let authorized = run.changes.authorize(Operation::Write, Resource::Topic(copy.topic.name.as_str()));
+        let authorized = authorized.map_err(CopyError::Suspended);
         let described = found.layout.as_ref().map(|layout| layout.topic_id(&copy.topic.name));
         let is_missing = matches!(described, Ok(Err(SourceError::Refused { code: UNKNOWN_TOPIC, .. })));
         for (log, target) in copy.topic.partitions().filter_map(|(log, _)| Some((log, led.get(&log)?))) {
@@ -131,15 +134,13 @@ fn plan(run: &Run, led: &BTreeMap<LogIdentity, Target>, found: &Found) -> BTreeM
             }
             if found.asked_for.topic(log.topic_id).and_then(|topic| topic.partition(log.partition)).is_none() {
                 run.layout_is_outdated.notify_one();
-            } else if let Err(reason) = &authorized {
-                run.progress.note_problem(log, format!("the mirror is suspended: {reason}"));
+            } else if let Err(error) = &authorized {
+                run.progress.note_problem(log, error.to_problem());
             } else if copy.mirrored.stops.get(&log.partition).is_none_or(|stop| stop.is_accepted) {
                 match assignment(copy, log, target, found) {
                     Ok(assignment) => plan.entry(assignment.place.address.clone()).or_default().push(assignment),
                     Err(error) => {
-                        let needs_operator =
-                            matches!(error, SourceError::OtherCluster { .. } | SourceError::OtherTopic);
-                        run.progress.note_problem(log, Problem { text: error.to_string(), needs_operator });
+                        run.progress.note_problem(log, CopyError::Source(error).to_problem());
                         run.layout_is_outdated.notify_one();
                     }
                 }

@@ -12,7 +12,7 @@ use tidelog_broker::consumer_groups::Groups;
 use tidelog_broker::mirrors::{self, Target};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
-use tidelog_proto::group::GroupId;
+use tidelog_proto::group::{GroupId, GroupNameError};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::coordinator::CommittedOffset;
 use tidelog_raft::metadata::{MirrorPhase, Topic};
@@ -23,6 +23,7 @@ use crate::doubt;
 use crate::progress::GroupsRound;
 use crate::run::{ROUND_INTERVAL, ROUND_INTERVAL_MIN, Run, coordinator_topic};
 use crate::source::Source;
+use crate::source::error::SourceError;
 use crate::source::groups::{Position, SourceGroup};
 use crate::source::layout::Layout;
 
@@ -39,6 +40,17 @@ struct Wanted {
     other_topics: BTreeSet<String>,
     /// The other groups whose names start with this one's.
     namesakes: Vec<GroupId>,
+}
+
+/// Why a round does not copy a group.
+#[derive(Debug, thiserror::Error)]
+enum GroupError {
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error(transparent)]
+    Name(#[from] GroupNameError),
+    #[error("its coordinator is changing")]
+    CoordinatorChanging,
 }
 
 pub(crate) async fn run(run: Arc<Run>) {
@@ -61,9 +73,9 @@ pub(crate) async fn run(run: Arc<Run>) {
                 run.progress.groups.lock().round.differences = differences(&run, &wanted, &layout).into_report();
                 Some(store_all(&run, &mut source, &layout, &wanted, &mut problems).await)
             }
-            Err(problem) => {
+            Err(error) => {
                 run.changes.note_source_groups(None);
-                problems.push(problem);
+                problems.push(error.to_string());
                 None
             }
         };
@@ -86,7 +98,7 @@ async fn read_all(
     source: &mut Source,
     led: &[LogIdentity],
     problems: &mut Vec<String>,
-) -> Result<(Vec<Wanted>, Layout), String> {
+) -> Result<(Vec<Wanted>, Layout), SourceError> {
     let state = run.changes.state();
     let copies = run.topics_in(&state, MirrorPhase::Copying);
     let mut all = Vec::<Wanted>::new();
@@ -125,7 +137,7 @@ async fn read(
     group: &SourceGroup,
     led: &[LogIdentity],
     topics: &BTreeMap<&str, &Topic>,
-) -> Result<Option<Wanted>, String> {
+) -> Result<Option<Wanted>, GroupError> {
     let id = GroupId::new(group.name.as_str());
     let is_elsewhere = |id| run.node().coordinator_log(id).is_none_or(|log| !led.contains(&log));
     if group.is_share_group || !run.selection.has_group(&group.name) || id.as_ref().is_ok_and(is_elsewhere) {
@@ -144,8 +156,8 @@ async fn read(
     if positions.is_empty() {
         return Ok(None);
     }
-    let id = id.map_err(|error| error.to_string())?;
-    let coordinator = run.changes.coordinator(&id).ok_or("its coordinator is changing")?;
+    let id = id?;
+    let coordinator = run.changes.coordinator(&id).ok_or(GroupError::CoordinatorChanging)?;
     Ok(Some(Wanted { id, coordinator, has_members: group.has_members, positions, other_topics, namesakes: Vec::new() }))
 }
 

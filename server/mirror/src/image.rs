@@ -16,7 +16,9 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::cluster::create_topics::create_internal;
 use tidelog_broker::limits::BATCH_BYTES_CEILING;
 use tidelog_broker::mirrors;
-use tidelog_client::RecordRef;
+use tidelog_client::{
+    CallError, ConsumeError, ConsumerConfigError, ProduceError, ProducerConfigError, RecordRef, SendError,
+};
 use tidelog_link::{Home, OwnClient, OwnProducer, ProducerSettings, WhenFull};
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::group::GroupId;
@@ -79,13 +81,69 @@ pub(crate) struct Image {
     written: BTreeMap<String, ([u8; 32], Instant)>,
 }
 
+/// Why a part cannot be stored or read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ImageError {
+    #[error("topic {IMAGE_TOPIC} cannot be written: {0}")]
+    Write(#[from] WriteError),
+    #[error("topic {IMAGE_TOPIC} cannot be read: {0}")]
+    Read(#[from] ReadError),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WriteError {
+    /// This broker refuses to create the topic, or to write to it.
+    #[error("{}", .0.message)]
+    Refused(#[from] Box<v1::Error>),
+    #[error("it is being created, or a client has its name")]
+    NoTopic,
+    #[error("the producer is busy")]
+    Busy,
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Producer(#[from] ProducerConfigError),
+    #[error(transparent)]
+    Send(#[from] SendError),
+    #[error(transparent)]
+    Produce(#[from] ProduceError),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error("{}", .0.message)]
+    Refused(#[from] Box<v1::Error>),
+    #[error("it has no leader")]
+    NoLeader,
+    #[error("its leader does not answer")]
+    NoAnswer,
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Consumer(#[from] ConsumerConfigError),
+    #[error(transparent)]
+    Consume(#[from] ConsumeError),
+}
+
+/// Why unused parts stay until the next attempt.
+#[derive(Debug, thiserror::Error)]
+enum CleanUpError {
+    #[error(transparent)]
+    Read(#[from] ImageError),
+    /// This broker's metadata may be outdated, so it is unknown which parts are in use.
+    #[error(transparent)]
+    Metadata(#[from] tidelog_raft::ProduceError),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
 impl Image {
     pub(crate) fn new(home: &Arc<Home>) -> Self {
         Self { home: Arc::clone(home), writer: None, written: BTreeMap::new() }
     }
 
     /// Stores a part durably, or removes it.
-    pub(crate) async fn put(&mut self, part: Part<'_>, value: Option<&[u8]>) -> Result<(), String> {
+    pub(crate) async fn put(&mut self, part: Part<'_>, value: Option<&[u8]>) -> Result<(), ImageError> {
         let key = part.to_string();
         let checksum = value.map_or([0; 32], sha256);
         let is_stored = self.written.get(&key).is_some_and(|(stored, _)| *stored == checksum);
@@ -94,7 +152,7 @@ impl Image {
         }
         // After a failure, the topic may have either value.
         self.written.remove(&key);
-        self.write(&key, value).await.map_err(|reason| format!("topic {IMAGE_TOPIC} cannot be written: {reason}"))?;
+        self.write(&key, value).await?;
         self.written.insert(key, (checksum, Instant::now()));
         Ok(())
     }
@@ -104,50 +162,51 @@ impl Image {
         self.written.retain(|_, (_, at)| at.elapsed() < RENEW_AFTER);
     }
 
-    async fn write(&mut self, key: &str, value: Option<&[u8]>) -> Result<(), String> {
+    async fn write(&mut self, key: &str, value: Option<&[u8]>) -> Result<(), WriteError> {
         let node = &self.home.node;
         if topic(&state(&self.home)).is_none() {
-            create_internal(node, name(), &CONFIGS).await.map_err(|error| error.message)?;
+            create_internal(node, name(), &CONFIGS).await.map_err(Box::new)?;
         }
-        let topic_id = topic(&state(&self.home)).ok_or("it is being created, or a client has its name")?.id;
+        let topic_id = topic(&state(&self.home)).ok_or(WriteError::NoTopic)?.id;
         let (client, producer) = match &mut self.writer {
             Some(writer) => writer,
             empty => {
-                let client = OwnClient::new(&self.home, CALL_TIMEOUT).map_err(text)?;
-                let producer = client.producer(PRODUCER).await.map_err(text)?;
+                let client = OwnClient::new(&self.home, CALL_TIMEOUT)?;
+                let producer = client.producer(PRODUCER).await?;
                 empty.insert((client, producer))
             }
         };
-        client.learn_topic(&name(), topic_id, 1).await.map_err(text)?;
+        client.learn_topic(&name(), topic_id, 1).await?;
         let record = RecordRef::new().key(key).timestamp(node.clock().now_ms());
         let record = value.map_or(record, |value| record.value(value));
-        let sent = producer.send(&permit(&self.home)?, &record).ok_or("the producer is busy")?;
-        sent.map_err(text)?.await.map(drop).map_err(text)
+        let sent = producer.send(&permit(&self.home)?, &record).ok_or(WriteError::Busy)?;
+        sent?.await?;
+        Ok(())
     }
 }
 
 impl Parts {
     /// Reads all that was stored before the call.
-    pub(crate) async fn read(home: &Arc<Home>) -> Result<Self, String> {
+    pub(crate) async fn read(home: &Arc<Home>) -> Result<Self, ImageError> {
         let Some(topic) = topic(&state(home)).cloned() else { return Ok(Self::default()) };
-        Self::read_topic(home, &topic).await.map_err(|reason| format!("topic {IMAGE_TOPIC} cannot be read: {reason}"))
+        Ok(Self::read_topic(home, &topic).await?)
     }
 
     pub(crate) fn get(&self, part: Part<'_>) -> Option<Bytes> {
         self.0.get(&part.to_string()).cloned()
     }
 
-    async fn read_topic(home: &Arc<Home>, topic: &Topic) -> Result<Self, String> {
+    async fn read_topic(home: &Arc<Home>, topic: &Topic) -> Result<Self, ReadError> {
         let ends = mirrors::ends(&home.node, topic.partitions().map(|(log, _)| log)).await;
-        let end = ends.into_values().next().ok_or("it has no leader")?;
+        let end = ends.into_values().next().ok_or(ReadError::NoLeader)?;
         let mut parts = BTreeMap::new();
         if end == Offset::ZERO {
             return Ok(Self(parts));
         }
-        let client = OwnClient::new(home, CALL_TIMEOUT).map_err(text)?;
-        let mut reader = client.read_to(&permit(home)?, end).await.map_err(text)?;
-        while let Some(record) = timeout(CALL_TIMEOUT, reader.next()).await.map_err(|_| "its leader does not answer")? {
-            let record = record.map_err(text)?;
+        let client = OwnClient::new(home, CALL_TIMEOUT)?;
+        let mut reader = client.read_to(&permit(home)?, end).await?;
+        while let Some(record) = timeout(CALL_TIMEOUT, reader.next()).await.map_err(|_| ReadError::NoAnswer)? {
+            let record = record?;
             let key = String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned();
             // A slice would keep the whole response in memory.
             match record.value {
@@ -183,15 +242,15 @@ pub(crate) async fn remove_unused(home: Arc<Home>) {
             last_used = None;
         } else if last_used.as_ref() != Some(&used) {
             let removed = remove_all_unused(&home).await;
-            last_used = removed.inspect_err(|error| tracing::debug!(error, "failed to clean the image")).ok();
+            last_used = removed.inspect_err(|error| tracing::debug!(%error, "failed to clean the image")).ok();
         }
     }
 }
 
 /// Returns the keys that are in use.
-async fn remove_all_unused(home: &Arc<Home>) -> Result<BTreeSet<String>, String> {
+async fn remove_all_unused(home: &Arc<Home>) -> Result<BTreeSet<String>, CleanUpError> {
     let Parts(parts) = Parts::read(home).await?;
-    home.node.metadata.read_barrier().await.map_err(text)?;
+    home.node.metadata.read_barrier().await?;
     let used = used_keys(&state(home));
     let mut image = Image::new(home);
     for key in parts.keys().filter(|key| !used.contains(*key)) {
@@ -220,11 +279,7 @@ fn state(home: &Home) -> MetadataState {
     home.node.metadata.state().borrow().clone()
 }
 
-fn permit<P: Permission<Target = NamedTopic>>(home: &Home) -> Result<Permit<P>, String> {
+fn permit<P: Permission<Target = NamedTopic>>(home: &Home) -> Result<Permit<P>, Box<v1::Error>> {
     let permit = Access::own(&home.node.plane.gate).topic(&TopicSelector::Name(name()), None);
-    permit.map_err(|denied| v1::Error::from(denied).message)
-}
-
-pub(crate) fn text(error: impl fmt::Display) -> String {
-    error.to_string()
+    permit.map_err(|denied| Box::new(denied.into()))
 }

@@ -14,7 +14,9 @@
 //! - `status`, `monitor`: reports, metrics and alerts
 //! - `calls`: the gRPC service
 //!
-//! Almost every failure is retried, and shown to the operator meanwhile. So above `source`, an error is its text.
+//! A task shows each failure to the operator, and tries again in its next round. Where the failure decides more than
+//! that, its type says so: `CopyError::recovery` for the copy of a partition, `ImportError::is_final` for the state of
+//! a queue, and `VerifyError::is_retriable` for a verification.
 //!
 //! This crate is internal. Programs use `tidelog-server`, whose paths are stable.
 

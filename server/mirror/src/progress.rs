@@ -92,12 +92,6 @@ pub(crate) struct Problem {
     pub(crate) needs_operator: bool,
 }
 
-impl From<String> for Problem {
-    fn from(text: String) -> Self {
-        Self { text, needs_operator: false }
-    }
-}
-
 impl AllProgress {
     /// Returns the progress of a mirror, which is empty until the mirror runs.
     pub(crate) fn of(&self, name: &Name) -> Arc<Progress> {
@@ -122,8 +116,8 @@ impl Progress {
         change(self.partitions.lock().entry(log).or_insert_with(new))
     }
 
-    pub(crate) fn note_problem(&self, log: LogIdentity, problem: impl Into<Problem>) {
-        self.partition(log, |partition| partition.problem = Some(problem.into()));
+    pub(crate) fn note_problem(&self, log: LogIdentity, problem: Problem) {
+        self.partition(log, |partition| partition.problem = Some(problem));
     }
 }
 

@@ -4,6 +4,7 @@
 //! Every step of an import can be repeated, by any leader. What can never be imported becomes an *omission*, because it
 //! must not keep a standby closed when it is needed.
 
+mod error;
 mod queues;
 pub(crate) mod standby;
 
@@ -19,6 +20,7 @@ use tidelog_proto::ids::Offset;
 use tidelog_raft::metadata::{MetadataState, MirrorChange, MirrorPhase};
 use tokio::time::{sleep, timeout};
 
+use self::error::PromotionError;
 use crate::image::Parts;
 use crate::run::{Run, TopicCopy};
 use crate::status;
@@ -41,8 +43,11 @@ pub(crate) async fn run(run: Arc<Run>) {
         stream::iter(logs).for_each_concurrent(AT_ONCE, |log| end_copy(&run, log)).await;
         let is_due = !copies.is_empty() || is_import_due(&run, &state);
         let finishes = is_due && run.node().metadata.leadership().borrow().is_serving;
-        let problems =
-            if finishes { finish(&run, &copies).await.unwrap_or_else(|problem| vec![problem]) } else { Vec::new() };
+        let problems = if finishes {
+            finish(&run, &copies).await.unwrap_or_else(|error| vec![error.to_string()])
+        } else {
+            Vec::new()
+        };
         *run.progress.promotion_problems.lock() = problems;
         sleep(RETRY).await;
         if !is_due && metadata.changed().await.is_err() {
@@ -71,7 +76,7 @@ fn is_import_due(run: &Run, state: &MetadataState) -> bool {
 }
 
 /// Opens the topics whose copies have all ended. Returns why any of them stays closed.
-async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Result<Vec<String>, String> {
+async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Result<Vec<String>, PromotionError> {
     let ended = ended(run, copies).await;
     if ended.is_empty() && !is_import_due(run, &run.changes.state()) {
         return Ok(Vec::new());
@@ -93,7 +98,7 @@ async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Result<Vec<String>, Stri
     }
     let state = run.changes.state();
     if is_import_due(run, &state) {
-        problems.extend(import(run, &state, &parts).await.err());
+        problems.extend(import(run, &state, &parts).await.err().map(|error| error.to_string()));
     }
     Ok(problems)
 }
@@ -111,7 +116,7 @@ async fn ended<'a>(run: &Run, copies: &[TopicCopy<'a>]) -> Vec<(TopicCopy<'a>, V
 }
 
 /// Imports the image for the topics that wait for it, and opens them.
-async fn import(run: &Run, state: &MetadataState, parts: &Parts) -> Result<(), String> {
+async fn import(run: &Run, state: &MetadataState, parts: &Parts) -> Result<(), PromotionError> {
     let copies = run.topics_in(state, MirrorPhase::Importing);
     let of_queues = queues::import(run, state, &copies, parts).await?;
     let mut omissions = Vec::new();
@@ -127,5 +132,6 @@ async fn import(run: &Run, state: &MetadataState, parts: &Parts) -> Result<(), S
     }
     omissions.truncate(OMISSIONS_MAX);
     tracing::info!(mirror = %run.changes.name, topics = copies.len(), "state imported");
-    run.changes.propose(MirrorChange::FinishImport { topic_ids, has_bindings, omissions }).await
+    run.changes.propose(MirrorChange::FinishImport { topic_ids, has_bindings, omissions }).await?;
+    Ok(())
 }

@@ -8,7 +8,7 @@ use tidelog_proto::api::v1;
 use tidelog_raft::metadata::ClusterVersion;
 use tokio::time::sleep;
 
-use crate::image::{Image, PART_BYTES_MAX, Part, Parts};
+use crate::image::{Image, ImageError, PART_BYTES_MAX, Part, Parts};
 use crate::run::{ROUND_INTERVAL, Run};
 use crate::status;
 
@@ -31,12 +31,12 @@ pub(crate) async fn keep(run: &Run) {
         }
         match store(run, &mut image).await {
             Ok(()) => stored_at = reported_at,
-            Err(error) => tracing::debug!(mirror = %run.changes.name, error, "failed to store the report, will retry"),
+            Err(error) => tracing::debug!(mirror = %run.changes.name, %error, "failed to store the report, will retry"),
         }
     }
 }
 
-async fn load(run: &Run) -> Result<(), String> {
+async fn load(run: &Run) -> Result<(), ImageError> {
     let stored = Parts::read(&run.home).await?.get(Part::Report(&run.changes.name));
     let Some(report) = stored.and_then(|bytes| v1::DescribeMirrorResponse::decode(bytes).ok()) else { return Ok(()) };
     let mut survey = run.progress.survey.lock();
@@ -47,7 +47,7 @@ async fn load(run: &Run) -> Result<(), String> {
 }
 
 /// Stores what all brokers report, because the coordinators compare the groups.
-async fn store(run: &Run, image: &mut Image) -> Result<(), String> {
+async fn store(run: &Run, image: &mut Image) -> Result<(), ImageError> {
     let differences = status::gather(run.node(), &run.progress, &run.changes.name, false).await.differences;
     let mut report = v1::DescribeMirrorResponse { differences, ..Default::default() };
     // Losses come first.

@@ -60,8 +60,8 @@ fn start(
     progress.busy_queues.lock().clear();
     let selection = match Selection::of(&mirror.definition) {
         Ok(selection) => selection,
-        Err(problem) => {
-            progress.survey.lock().problems.push(problem);
+        Err(error) => {
+            progress.survey.lock().problems.push(error.to_string());
             return tasks;
         }
     };

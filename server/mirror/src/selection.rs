@@ -14,8 +14,17 @@ pub(crate) struct Selection {
     groups: Regex,
 }
 
+/// A pattern of a mirror cannot be used. `what` names the things that it selects.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PatternError {
+    #[error("the pattern of the {what} exceeds {PATTERN_BYTES_MAX} bytes")]
+    TooLong { what: &'static str },
+    #[error("the pattern of the {what} is no regular expression, such as 'orders|audit.*': {}", last_line(error))]
+    Invalid { what: &'static str, error: regex::Error },
+}
+
 impl Selection {
-    pub(crate) fn of(definition: &MirrorDefinition) -> Result<Self, String> {
+    pub(crate) fn of(definition: &MirrorDefinition) -> Result<Self, PatternError> {
         Ok(Self {
             topics: compile("topics", &definition.topics)?,
             excluded_topics: compile("excluded topics", &definition.excluded_topics)?,
@@ -41,18 +50,21 @@ impl Selection {
     }
 }
 
-fn compile(what: &str, pattern: &str) -> Result<Regex, String> {
+fn compile(what: &'static str, pattern: &str) -> Result<Regex, PatternError> {
     if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(format!("the pattern of the {what} exceeds {PATTERN_BYTES_MAX} bytes"));
+        return Err(PatternError::TooLong { what });
     }
     // MirrorMaker separates patterns by commas. Within braces, a comma is part of a repetition.
     let alternatives = || pattern.split(',').map(str::trim).collect::<Vec<_>>().join("|");
     let pattern = if pattern.contains('{') { pattern.to_owned() } else { alternatives() };
     let build = |text: &str| RegexBuilder::new(text).size_limit(4 * 1024 * 1024).build();
     // The added brackets could balance those of an invalid pattern.
-    build(&pattern).and_then(|_| build(&format!("^(?:{pattern})$"))).map_err(|error| {
-        let text = error.to_string();
-        let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        format!("the pattern of the {what} is no regular expression, such as 'orders|audit.*': {reason}")
-    })
+    build(&pattern)
+        .and_then(|_| build(&format!("^(?:{pattern})$")))
+        .map_err(|error| PatternError::Invalid { what, error })
+}
+
+/// Returns the last line of an error. The earlier ones quote the pattern, and mark the mistake in it.
+fn last_line(error: &regex::Error) -> String {
+    error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }

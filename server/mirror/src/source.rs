@@ -11,6 +11,7 @@ pub(crate) mod records;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -183,6 +184,6 @@ impl Source {
         let directory = self.directory.clone();
         let name = self.name.clone();
         let read = blocking(move || SourceFile::read(directory.as_deref(), &name)).await;
-        read.map_err(|error| SourceError::File { path: self.name.clone().into(), reason: error.to_string() })?
+        read.map_err(|error| SourceError::File { path: self.name.clone().into(), cause: Arc::new(error.into()) })?
     }
 }

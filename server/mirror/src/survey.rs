@@ -1,6 +1,7 @@
 //! Follows the source's topics, partitions, configs and queues, while this broker leads the metadata group.
 
 mod deletions;
+mod error;
 mod held;
 mod queues;
 mod share_groups;
@@ -21,6 +22,8 @@ use tidelog_raft::metadata::{ClusterVersion, MetadataState, MirrorChange, Mirror
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::deletions::DECLARED_AGAIN;
+use self::error::SurveyError;
+pub(crate) use self::error::TopicError;
 use self::queues::Queues;
 use self::share_groups::ShareGroups;
 use self::standby::Standby;
@@ -30,9 +33,10 @@ use crate::promotion::standby::ClusterConfigs;
 use crate::run::{ROUND_INTERVAL, ROUND_INTERVAL_MIN, Run, TopicCopy, coordinator_topic, topics_of};
 use crate::selection::Selection;
 use crate::source::Source;
-use crate::source::configs::BROKER;
+use crate::source::configs::{BROKER, ConfigsError};
+use crate::source::error::SourceError;
 use crate::source::layout::Layout;
-use crate::source::native::{Extent, Kind, Native};
+use crate::source::native::{Extent, Kind, Native, NativeError};
 use crate::source::records::Bound;
 use crate::{doubt, report};
 
@@ -96,7 +100,7 @@ impl Offer {
         selection: &Selection,
         state: &MetadataState,
         name: &Name,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, NativeError> {
         let layout = source.layout(None).await?;
         let own: BTreeSet<_> = topics_of(state, name).map(|copy| copy.topic.name.clone()).collect();
         let mut selected: BTreeSet<_> = layout
@@ -127,36 +131,32 @@ impl Offer {
         source: &mut Source,
         state: &MetadataState,
         name: &TopicName,
-        configs: Option<Result<TopicConfigs, String>>,
-    ) -> Result<SourceTopic, String> {
+        configs: Option<Result<TopicConfigs, ConfigsError>>,
+    ) -> Result<SourceTopic, TopicError> {
         Ok(SourceTopic {
             name: name.clone(),
             origins: self.check_new(state, name)?,
             id: self.layout.topic_id(name)?,
-            configs: configs.ok_or("the source does not describe its configs")??,
+            configs: configs.ok_or(TopicError::NoConfigs)??,
             starts: source.bounds(&self.layout.places(name)?, Bound::Start).await?,
         })
     }
 
     /// Checks that a topic can be created, and returns the clusters through which its records arrive.
-    pub(crate) fn check_new(&self, state: &MetadataState, name: &TopicName) -> Result<Vec<String>, String> {
+    pub(crate) fn check_new(&self, state: &MetadataState, name: &TopicName) -> Result<Vec<String>, TopicError> {
         let origins = self.check_no_loop(state, name)?;
         if state.topic_by_name(name).is_some() {
-            return Err(
-                "a topic with this name exists here; delete it, leave it out by --exclude, or see --replace".into()
-            );
+            return Err(TopicError::NameTaken);
         }
         Ok(origins)
     }
 
     /// Checks that the records of a topic do not come from this cluster, and returns the clusters that they pass.
-    pub(crate) fn check_no_loop(&self, state: &MetadataState, name: &TopicName) -> Result<Vec<String>, String> {
+    pub(crate) fn check_no_loop(&self, state: &MetadataState, name: &TopicName) -> Result<Vec<String>, TopicError> {
         let mut origins = self.origins.get(name.as_str()).cloned().unwrap_or_default();
         origins.push(self.layout.cluster_id.clone());
         if origins.contains(&describe::cluster_id(state)) {
-            return Err("the source copies it from this cluster, so the mirror would form a loop; promote it there \
-                        first, or leave it out by --exclude"
-                .into());
+            return Err(TopicError::Loop);
         }
         Ok(origins)
     }
@@ -172,9 +172,9 @@ impl Survey<'_> {
         loop {
             let began = Instant::now();
             let is_thorough = thorough_at <= began;
-            if let Err(problem) = self.round(is_thorough).await {
+            if let Err(error) = self.round(is_thorough).await {
                 not_copied.retain(|earlier| !self.problems.contains(earlier));
-                self.problems.push(problem);
+                self.problems.push(error.to_string());
                 self.problems.extend(not_copied.iter().cloned());
                 // The next client has the current password.
                 self.kind = Kind::Unknown;
@@ -194,12 +194,10 @@ impl Survey<'_> {
         }
     }
 
-    async fn round(&mut self, is_thorough: bool) -> Result<(), String> {
+    async fn round(&mut self, is_thorough: bool) -> Result<(), SurveyError> {
         let Run { changes, selection, .. } = self.run;
         let state = changes.state();
-        changes
-            .authorize(Operation::Alter, Resource::Cluster)
-            .map_err(|it| format!("the mirror is suspended: {it}"))?;
+        changes.authorize(Operation::Alter, Resource::Cluster).map_err(SurveyError::Suspended)?;
         if is_thorough {
             self.watch_promoted(&state).await;
         }
@@ -224,7 +222,7 @@ impl Survey<'_> {
         for name in &offer.new_topics {
             let created = async {
                 let topic = offer.topic(&mut self.source, &state, name, configs.remove(name.as_str())).await?;
-                changes.propose(changes.new_topic(topic)?).await
+                changes.propose(changes.new_topic(topic)?).await.map_err(TopicError::Change)
             };
             if let Err(reason) = created.await {
                 self.problems.push(format!("topic {name} is not copied: {reason}"));
@@ -252,10 +250,10 @@ impl Survey<'_> {
     }
 
     /// Copies what only a standby takes. This comes before the topics, so that each copied binding finds its queue.
-    async fn copy_for_standby(&mut self) -> Result<Differences, String> {
+    async fn copy_for_standby(&mut self) -> Result<Differences, SurveyError> {
         let Some(standby) = &mut self.standby else { return Ok(Differences::default()) };
         let authorized = self.run.changes.authorize(Operation::Alter, Resource::Security);
-        authorized.map_err(|reason| format!("the standby is suspended: {reason}"))?;
+        authorized.map_err(SurveyError::StandbySuspended)?;
         // This checks that the source is still the same cluster.
         self.source.layout(Some(&[])).await?;
         if !matches!(self.kind, Kind::Tidelog(_)) {
@@ -267,7 +265,7 @@ impl Survey<'_> {
         Ok(differences)
     }
 
-    async fn copy_queues(&mut self, offer: &Offer) -> Result<Differences, String> {
+    async fn copy_queues(&mut self, offer: &Offer) -> Result<Differences, SurveyError> {
         let Self { run, source, queues, standby, problems, .. } = self;
         let extent = Extent {
             has_image: run.changes.state().cluster_version() >= Some(ClusterVersion::FIFTH),
@@ -277,14 +275,14 @@ impl Survey<'_> {
             Kind::Tidelog(native) => queues.copy(run, source, native, offer, extent, problems).await,
             Kind::Kafka if !run.changes.definition.groups.is_empty() => {
                 let differences = Differences::default();
-                ShareGroups { run, source, layout: &offer.layout, differences }.copy(problems).await
+                Ok(ShareGroups { run, source, layout: &offer.layout, differences }.copy(problems).await?)
             }
             Kind::Kafka | Kind::Unknown => Ok(Differences::default()),
         }
     }
 
     /// Compares what concerns all clients of the source.
-    async fn general_differences(&mut self, layout: &Layout) -> Result<Differences, String> {
+    async fn general_differences(&mut self, layout: &Layout) -> Result<Differences, SourceError> {
         let mut differences = Differences::default();
         if self.standby.is_some() {
             standby::check_all_is_shown(&mut self.source, layout, &mut differences).await?;
@@ -328,7 +326,7 @@ impl Survey<'_> {
         &mut self,
         copies: &[TopicCopy<'_>],
         layout: &Layout,
-        configs: &mut BTreeMap<String, Result<TopicConfigs, String>>,
+        configs: &mut BTreeMap<String, Result<TopicConfigs, ConfigsError>>,
     ) {
         let has_changed = |copy: &&TopicCopy<'_>| match configs.get(copy.topic.name.as_str()) {
             Some(Ok(new)) => *new != copy.mirrored.source_configs,
@@ -337,7 +335,7 @@ impl Survey<'_> {
         let changed: Vec<_> = copies.iter().filter(has_changed).map(|copy| &**copy.topic).collect();
         let doubtful = doubt::doubtful_topics(self.run, &mut self.source, layout, &changed).await;
         for topic in changed.into_iter().filter(|topic| doubtful.contains(&topic.id)) {
-            configs.insert(topic.name.to_string(), Err("the source may lack copied records".to_owned()));
+            configs.insert(topic.name.to_string(), Err(ConfigsError::PossiblyDiverged));
         }
     }
 
@@ -345,8 +343,8 @@ impl Survey<'_> {
         &mut self,
         TopicCopy { topic, mirrored }: TopicCopy<'_>,
         layout: &Layout,
-        configs: Option<Result<TopicConfigs, String>>,
-    ) -> Result<(), String> {
+        configs: Option<Result<TopicConfigs, ConfigsError>>,
+    ) -> Result<(), TopicError> {
         let changes = &self.run.changes;
         let added = layout.partition_count(&topic.name).saturating_sub(topic.partition_count());
         if added > 0 {

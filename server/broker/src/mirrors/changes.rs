@@ -1,4 +1,4 @@
-//! Changes topics, resting queues and groups for a mirror. An error is a text for its operator.
+//! Changes topics, resting queues and groups for a mirror.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,10 +12,12 @@ use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::{Name, Operation, Resource};
 use tidelog_proto::sorted_map::SortedMap;
+use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{CommittedOffset, GroupChange};
 use tidelog_raft::metadata::{
-    ConfigChange, CreateTopic, MetadataCommand, MetadataLimit, MetadataState, MirrorChange, MirrorDefinition,
-    MirrorPhase, Queue, QueueConfigs, QueueOwner, Schedule, ScheduleCursor, Topic, TopicConfigKey, TopicConfigs,
+    ConfigChange, CreateTopic, LimitPassed, MetadataCommand, MetadataError, MetadataLimit, MetadataState, MirrorChange,
+    MirrorDefinition, MirrorPhase, Queue, QueueConfigError, QueueConfigs, QueueOwner, Schedule, ScheduleCursor, Topic,
+    TopicConfigError, TopicConfigKey, TopicConfigs,
 };
 use tidelog_raft::queues::QueueNumber;
 
@@ -87,21 +89,57 @@ pub struct SourceSchedule {
     pub owner: SourceOwner,
 }
 
+/// Why a mirror cannot make a change in this cluster. The mirror shows it to the operator, and tries again.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// The mirror's owner lacks a permission, or can no longer log in.
+    #[error("{reason}")]
+    Unauthorized { reason: String },
+    #[error("the cluster is not initialized yet")]
+    NotInitialized,
+    #[error("topic {0} is not copied yet")]
+    TopicMissing(TopicName),
+    #[error("a group or a queue with this name exists here; delete it, or leave it out by --groups")]
+    NameTaken,
+    #[error(transparent)]
+    TopicConfig(#[from] TopicConfigError),
+    #[error(transparent)]
+    QueueConfig(#[from] QueueConfigError),
+    #[error(transparent)]
+    Limit(#[from] LimitPassed),
+    /// This broker's metadata rejects the change, so it was not proposed.
+    #[error(transparent)]
+    Rejected(#[from] MetadataError),
+    #[error(transparent)]
+    Coordinator(#[from] CoordinateError),
+    /// A step that the broker also takes for clients, such as a proposal, has failed with this reply.
+    #[error("{}", .0.message)]
+    Reply(Box<v1::Error>),
+}
+
+impl From<v1::Error> for ChangeError {
+    fn from(error: v1::Error) -> Self {
+        Self::Reply(Box::new(error))
+    }
+}
+
 impl Changes {
     pub fn state(&self) -> MetadataState {
         self.node.metadata.state().borrow().clone()
     }
 
     /// Checks that the owner may run a mirror at all, and has this permission.
-    pub fn authorize(&self, operation: Operation, resource: Resource<'_>) -> Result<(), String> {
+    pub fn authorize(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ChangeError> {
         let metadata = self.node.metadata.state();
         let state = metadata.borrow();
         let check = |operation, resource| owner::check(&state, self.definition.owner.as_ref(), operation, resource);
-        check(Operation::Alter, Resource::Cluster).and_then(|()| check(operation, resource))
+        check(Operation::Alter, Resource::Cluster)
+            .and_then(|()| check(operation, resource))
+            .map_err(|reason| ChangeError::Unauthorized { reason })
     }
 
     /// Checks that the owner may continue the copy of the mirror's present topics and queues.
-    pub fn authorize_present_work(&self) -> Result<(), String> {
+    pub fn authorize_present_work(&self) -> Result<(), ChangeError> {
         let state = self.state();
         let copying = state.mirrors().topics_of(&self.name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
         let topics: BTreeMap<_, _> = copying.filter_map(|(id, _)| Some((id, &state.topic(id)?.name))).collect();
@@ -116,35 +154,35 @@ impl Changes {
         Ok(())
     }
 
-    fn authorize_queue(&self, queue: &GroupId, topic: &TopicName) -> Result<(), String> {
+    fn authorize_queue(&self, queue: &GroupId, topic: &TopicName) -> Result<(), ChangeError> {
         self.authorize(Operation::Alter, Resource::Group(queue.as_str()))?;
         self.authorize(Operation::Read, Resource::Topic(topic.as_str()))
     }
 
-    fn authorize_creation(&self, topic: &TopicName) -> Result<(), String> {
+    fn authorize_creation(&self, topic: &TopicName) -> Result<(), ChangeError> {
         self.authorize(Operation::Create, Resource::Cluster)
             .or_else(|_| self.authorize(Operation::Create, Resource::Topic(topic.as_str())))
     }
 
     /// Proposes a change, unless this broker's metadata rejects it.
-    pub async fn propose(&self, change: MirrorChange) -> Result<(), String> {
+    pub async fn propose(&self, change: MirrorChange) -> Result<(), ChangeError> {
         let command = MetadataCommand::ChangeMirror { name: self.name.clone(), change };
-        self.state().validate(&command).map_err(|error| error.to_string())?;
+        self.state().validate(&command)?;
         self.commit(&command).await
     }
 
-    async fn commit(&self, command: &MetadataCommand) -> Result<(), String> {
-        self.node.metadata.propose(command).await.map(drop).map_err(|error| propose_error(&error).message)
+    async fn commit(&self, command: &MetadataCommand) -> Result<(), ChangeError> {
+        self.node.metadata.propose(command).await.map(drop).map_err(|error| propose_error(&error).into())
     }
 
     /// Waits until this broker's metadata has every change that was committed before the call.
-    pub async fn catch_up(&self) -> Result<(), String> {
-        let cluster_version = self.state().cluster_version().ok_or("the cluster is not initialized yet")?;
+    pub async fn catch_up(&self) -> Result<(), ChangeError> {
+        let cluster_version = self.state().cluster_version().ok_or(ChangeError::NotInitialized)?;
         self.commit(&MetadataCommand::SetClusterVersion { cluster_version }).await
     }
 
     /// Returns the change that creates a topic.
-    pub fn new_topic(&self, source: SourceTopic) -> Result<MirrorChange, String> {
+    pub fn new_topic(&self, source: SourceTopic) -> Result<MirrorChange, ChangeError> {
         let SourceTopic { name, id, origins, starts, configs: source_configs } = source;
         let node = &self.node;
         self.authorize_creation(&name)?;
@@ -159,43 +197,42 @@ impl Changes {
         if node.defaults().topic.is_tiered() {
             configs.copy_from(&node.defaults().topic, TopicConfigKey::Tiered);
         }
-        let configs = configs.altered(&self.definition.configs.as_changes()).map_err(|error| error.to_string())?;
+        let configs = configs.altered(&self.definition.configs.as_changes())?;
         let topic = CreateTopic {
             topic_id: new_topic_id(node, None),
             name,
             internal: false,
-            assignments: placed.map_err(|error| error.message)?,
+            assignments: placed?,
             configs: configs.as_changes(),
             replicas_wanted: (wanted > replicas).then_some(wanted),
         };
         Ok(MirrorChange::CopyTopic { topic, source_id: id, origins, starts, source_configs })
     }
 
-    pub async fn add_partitions(&self, topic: &Arc<Topic>, count: u32) -> Result<(), String> {
+    pub async fn add_partitions(&self, topic: &Arc<Topic>, count: u32) -> Result<(), ChangeError> {
         self.authorize(Operation::Write, Resource::Topic(topic.name.as_str()))?;
         let loads = self.state().broker_loads_of([topic]);
         let factor = topic.replication_factor_in(self.state().cluster_version());
         let placed = assignments(&self.node, loads, &[], count, factor);
-        let assignments = placed.map_err(|error| error.message)?;
+        let assignments = placed?;
         let first_partition = PartitionId::new(topic.partition_count());
         self.propose(MirrorChange::CopyPartitions { topic_id: topic.id, first_partition, assignments }).await
     }
 
     /// Stores a resting queue, unless it is unchanged.
-    pub async fn put_queue(&self, source: &SourceQueue) -> Result<(), String> {
+    pub async fn put_queue(&self, source: &SourceQueue) -> Result<(), ChangeError> {
         self.authorize_queue(&source.name, &source.topic)?;
-        let configs = QueueConfigs::default().altered(&source.configs).map_err(|error| error.to_string())?;
+        let configs = QueueConfigs::default().altered(&source.configs)?;
         if let Some(group) = configs.share_group() {
             self.authorize(Operation::Alter, Resource::Group(group))?;
         }
         let state = self.state();
-        let find =
-            |name: &TopicName| state.topic_by_name(name).ok_or_else(|| format!("topic {name} is not copied yet"));
+        let find = |name: &TopicName| state.topic_by_name(name).ok_or_else(|| ChangeError::TopicMissing(name.clone()));
         let topic = find(&source.topic)?;
         let before = state.mirrors().resting_queue(&source.name);
-        let is_group = before.is_none() && self.node.has_group(&source.name).await.map_err(|error| error.message)?;
+        let is_group = before.is_none() && self.node.has_group(&source.name).await?;
         if is_group || state.queue(&source.name).is_some() {
-            return Err("a group or a queue with this name exists here; delete it, or leave it out by --groups".into());
+            return Err(ChangeError::NameTaken);
         }
         let mut schedules = SortedMap::new();
         for SourceSchedule { schedule, after_ms, last_ms, owner } in source.schedules.clone() {
@@ -206,7 +243,7 @@ impl Changes {
             let after_ms = after_ms.min(self.node.clock().now_ms().max(last_ms.unwrap_or(i64::MIN)));
             let cursor = match before.and_then(|queue| queue.schedules.get(&name)) {
                 Some(known) => ScheduleCursor { after_ms, last_ms, partition, ..known.cursor },
-                None => new_cursor(&self.node, partition, after_ms, last_ms).await.map_err(|error| error.message)?,
+                None => new_cursor(&self.node, partition, after_ms, last_ms).await?,
             };
             let owner = self.owner_of_copy(owner);
             schedules
@@ -231,7 +268,7 @@ impl Changes {
 
     /// Creates the dead-letter topic of a queue and the queue on it, if the mirror does not copy them. Without them, the
     /// queue would drop its dead letters after the promotion.
-    pub async fn create_dead_letters(&self, source: &SourceQueue, dead_letters: &TopicName) -> Result<(), String> {
+    pub async fn create_dead_letters(&self, source: &SourceQueue, dead_letters: &TopicName) -> Result<(), ChangeError> {
         let state = self.state();
         let existing = state.topic_by_name(dead_letters);
         let has_queue = GroupId::new(format!("{}{DLQ_SUFFIX}", source.name)).is_ok_and(|it| state.queue(&it).is_some());
@@ -246,7 +283,7 @@ impl Changes {
         self.authorize(Operation::Write, Resource::Topic(dead_letters.as_str()))?;
         let access = Access::own(&self.node.plane.gate);
         let queue = dead_letter_queue(&self.node, &access, &source.name, dead_letters.as_str(), topic).await;
-        self.commit(&MetadataCommand::PutQueue(queue.map_err(|error| error.message)?)).await
+        self.commit(&MetadataCommand::PutQueue(queue?)).await
     }
 
     /// Returns the owner of a copied queue or schedule. What the source has suspended must not resume with the
@@ -260,13 +297,13 @@ impl Changes {
     }
 
     /// Changes configs of the cluster.
-    pub async fn alter_cluster_configs(&self, changes: Vec<ConfigChange>) -> Result<(), String> {
+    pub async fn alter_cluster_configs(&self, changes: Vec<ConfigChange>) -> Result<(), ChangeError> {
         self.commit(&MetadataCommand::AlterClusterConfigs { changes }).await
     }
 
     /// Creates `__coordinator`, which no client of a standby may have asked for.
-    pub async fn create_coordinators(&self) -> Result<(), String> {
-        coordinator_topic::create(&self.node).await.map_err(|error| error.message)
+    pub async fn create_coordinators(&self) -> Result<(), ChangeError> {
+        coordinator_topic::create(&self.node).await.map_err(ChangeError::from)
     }
 
     /// Returns the coordinator of a group, if that is this broker.
@@ -288,18 +325,18 @@ impl Changes {
         groups: &Groups,
         group_id: &GroupId,
         offsets: &[(LogIdentity, CommittedOffset)],
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeError> {
         self.authorize(Operation::Read, Resource::Group(group_id.as_str()))?;
-        self.node.check_not_queue(groups, group_id).map_err(|error| error.message)?;
+        self.node.check_not_queue(groups, group_id)?;
         for offsets in offsets.chunks(OFFSETS_PER_COMMAND) {
             let offsets: BTreeMap<_, _> = offsets.iter().cloned().collect();
-            groups.change(group_id, GroupChange::CopyOffsets { offsets }).await.map_err(|error| error.to_string())?;
+            groups.change(group_id, GroupChange::CopyOffsets { offsets }).await?;
         }
         Ok(())
     }
 }
 
-fn partition_count(starts: &[Offset]) -> Result<u32, String> {
-    MetadataLimit::PartitionsPerTopic.check(starts.len()).map_err(|error| error.to_string())?;
+fn partition_count(starts: &[Offset]) -> Result<u32, ChangeError> {
+    MetadataLimit::PartitionsPerTopic.check(starts.len())?;
     Ok(u32::try_from(starts.len()).unwrap_or(u32::MAX))
 }

@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use tidelog_log::{LogIdentity, ReadBatches, ReadPlace};
-use tidelog_proto::api::IsolationLevel;
+use tidelog_proto::api::{IsolationLevel, v1};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
 use tidelog_raft::metadata::TopicSettings;
 use tidelog_raft::{Group, ProduceError, ReplicatedLog as _};
 
 use super::first_resting;
+use crate::cold::ReadFailure;
 use crate::connections::in_flight::{BytesInFlight, InFlightBudget, batch_cost};
 use crate::partitions::hosted::HostedPartition;
 use crate::produce::admission::Refusal;
@@ -34,6 +35,11 @@ pub struct Reserved {
     batches: Vec<RecordBatch>,
     bytes: BytesInFlight,
 }
+
+/// The records that were already copied cannot be read from the disk or the object store.
+#[derive(Debug, thiserror::Error)]
+#[error("the copy cannot be read: {0}")]
+pub struct UnreadableCopy(ReadFailure);
 
 impl Reserved {
     /// Waits until the budget has room for the batches.
@@ -68,10 +74,10 @@ impl Target {
     }
 
     /// Checks that this broker and a majority of the replicas have their disk reserve.
-    pub fn check_space(&self, node: &Node) -> Result<(), String> {
+    pub fn check_space(&self, node: &Node) -> Result<(), v1::Error> {
         let own = node.plane.disk_shortage().map(Refusal::DiskFull);
         let refusal = own.or_else(|| self.group.full_voters_needed().map(Refusal::FollowersFull));
-        refusal.map_or(Ok(()), |refusal| Err(refusal.to_error(&node.plane, &self.hosted, None).message))
+        refusal.map_or(Ok(()), |refusal| Err(refusal.to_error(&node.plane, &self.hosted, None)))
     }
 
     /// Appends batches at their own offsets, and waits until they are committed.
@@ -104,13 +110,13 @@ impl Target {
     }
 
     /// Reads the first batches of `offsets`, from the disk or the object store.
-    pub async fn read(&self, node: &Node, offsets: Range<Offset>) -> Result<ReadBatches, String> {
+    pub async fn read(&self, node: &Node, offsets: Range<Offset>) -> Result<ReadBatches, UnreadableCopy> {
         let hosted = Arc::clone(&self.hosted);
         let found = self.hosted.read_in(&node.plane.blocking, move |chunk| {
             let mut place = ReadPlace::at(offsets.start);
             hosted.read(chunk, IsolationLevel::ReadUncommitted, &mut place, offsets.end, READ_BYTES)
         });
-        found.await.map(|(found, _)| found).map_err(|error| format!("the copy cannot be read: {error}"))
+        found.await.map(|(found, _)| found).map_err(UnreadableCopy)
     }
 
     /// Returns when the last offset was copied, if its batch is on the disk.

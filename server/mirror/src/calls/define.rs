@@ -7,7 +7,7 @@ use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::{AlterCluster, AlterSecurity};
 use tidelog_broker::amqp_topology::AmqpTopology;
 use tidelog_broker::cluster::describe;
-use tidelog_broker::mirrors::Changes;
+use tidelog_broker::mirrors::{ChangeError, Changes};
 use tidelog_broker::queues::owner;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
@@ -21,9 +21,10 @@ use crate::differences::Differences;
 use crate::run::topics_of;
 use crate::selection::Selection;
 use crate::source::Source;
+use crate::source::error::SourceError;
 use crate::source::native::{Kind, Native};
 use crate::status;
-use crate::survey::Offer;
+use crate::survey::{Offer, TopicError};
 
 /// At a lower rate, one batch would take hours.
 const RATE_BYTES_MIN: u64 = 1000;
@@ -50,7 +51,7 @@ pub(super) async fn put_mirror(
     let mut topics: Vec<_> = topics_of(&state, &name).map(|copy| copy.topic.name.clone()).collect();
     if needs_source {
         changes.definition.source_cluster = check_everywhere(node, &changes.definition.source).await?;
-        topics.extend(check_topics(&changes, put(&changes)).await.map_err(invalid)?);
+        topics.extend(check_topics(&changes, put(&changes)).await?);
     }
     apply(node, &permit, &name, put(&changes)).await?;
     topics.sort();
@@ -146,15 +147,15 @@ pub(super) async fn check_everywhere(node: &Node, source: &str) -> Result<String
 }
 
 /// Checks the names of the new topics, and tries the creation of one on a copy of the metadata. Returns them.
-async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicName>, String> {
+async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicName>, v1::Error> {
     let name = &changes.name;
     let command = |change| MetadataCommand::ChangeMirror { name: name.clone(), change };
     let mut state = changes.state();
     for change in [put, MirrorChange::PauseMirror { is_paused: false, accepts_loss: false }] {
-        state.apply(state.metadata_version().next(), &command(change)).map_err(|error| error.to_string())?;
+        state.apply(state.metadata_version().next(), &command(change)).map_err(invalid)?;
     }
     if state.mirrors().get(name).is_some_and(|mirror| mirror.is_promoted) {
-        return Err(format!("mirror {name} is promoted, and adds no topics; create a new mirror"));
+        return Err(invalid(format!("mirror {name} is promoted, and adds no topics; create a new mirror")));
     }
     let (offer, mut source, _) = read_offer(changes, &state).await?;
     let refused: Vec<_> =
@@ -162,36 +163,38 @@ async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicN
     if let Some(((topic, reason), others)) = refused.split_first() {
         let others: Vec<_> = others.iter().take(20).map(|(topic, _)| topic.as_str()).collect();
         let also = if others.is_empty() { String::new() } else { format!(" (also refused: {})", others.join(", ")) };
-        return Err(format!("topic {topic} cannot be copied: {reason}{also}"));
+        return Err(invalid(format!("topic {topic} cannot be copied: {reason}{also}")));
     }
     if let Some(topic) = offer.new_topics.iter().find(|topic| offer.layout.places(topic).is_ok()) {
         let tried = async {
             let mut configs = source.configs(std::slice::from_ref(topic), &mut Differences::default()).await?;
             let configs = configs.remove(topic.as_str());
             let creation = changes.new_topic(offer.topic(&mut source, &state, topic, configs).await?)?;
-            state.validate(&command(creation)).map_err(|error| error.to_string())
+            state.validate(&command(creation)).map_err(ChangeError::Rejected)?;
+            Ok(())
         };
-        tried.await.map_err(|reason: String| format!("topic {topic} cannot be copied: {reason}"))?;
+        tried.await.map_err(|reason: TopicError| invalid(format!("topic {topic} cannot be copied: {reason}")))?;
     }
     Ok(offer.new_topics)
 }
 
 /// Reads what the source has for a mirror. Returns that with the client and the kind of the source.
-pub(super) async fn read_offer(changes: &Changes, state: &MetadataState) -> Result<(Offer, Source, Kind), String> {
+pub(super) async fn read_offer(changes: &Changes, state: &MetadataState) -> Result<(Offer, Source, Kind), v1::Error> {
     let Changes { node, name, definition } = changes;
     let mut source = Source::new(node, &definition.source, Some(&definition.source_cluster));
     let mut kind = Kind::Unknown;
-    let offer = Offer::read(&mut source, &mut kind, &Selection::of(definition)?, state, name).await?;
+    let selection = Selection::of(definition).map_err(invalid)?;
+    let offer = Offer::read(&mut source, &mut kind, &selection, state, name).await.map_err(invalid)?;
     if definition.standby_id.is_some() && !matches!(kind, Kind::Tidelog(_)) {
         let is_tidelog = matches!(kind, Kind::Unknown) && Native::connect(&mut source).await.is_ok();
         if !is_tidelog {
-            return Err("--standby needs Tidelog as its source; a mirror of Kafka works without it".to_owned());
+            return Err(invalid("--standby needs Tidelog as its source; a mirror of Kafka works without it"));
         }
     }
     Ok((offer, source, kind))
 }
 
-async fn cluster_id(node: &Node, source: &str) -> Result<String, String> {
+async fn cluster_id(node: &Node, source: &str) -> Result<String, SourceError> {
     Ok(Source::new(node, source, None).layout(Some(&[])).await?.cluster_id)
 }
 

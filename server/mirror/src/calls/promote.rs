@@ -34,7 +34,7 @@ pub(super) async fn promote_mirror(
     let state = node.metadata.state().borrow().clone();
     let mirror = state.mirrors().get(&name).cloned().unwrap_or(found);
     if mirror.standby_id().is_some() && !request.topics.is_empty() {
-        return Err(invalid(MirrorError::PartOfStandby(name).to_string()));
+        return Err(invalid(MirrorError::PartOfStandby(name)));
     }
     let chosen = choose(&state, &name, &request.topics)?;
     let is_whole = request.topics.is_empty();

@@ -11,14 +11,28 @@ use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::Offset;
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_raft::metadata::{MetadataCommand, MetadataState, MirrorChange, Topic};
+use tidelog_raft::metadata::{MetadataCommand, MetadataState, MirrorChange, MirrorError, Topic};
 
 use super::define::{check_everywhere, draft, read_offer};
 use super::{invalid, mirror_name};
 use crate::differences::{Difference, Differences};
 use crate::source::native::Kind;
+use crate::survey::TopicError;
 
 const LOST_RECORDS: &str = "records";
+
+/// Why a topic cannot be deleted here and copied from the source.
+#[derive(Debug, thiserror::Error)]
+enum ReplaceError {
+    #[error(transparent)]
+    Uncopyable(#[from] TopicError),
+    #[error(transparent)]
+    Mirrored(#[from] MirrorError),
+    #[error("you may not {0} it")]
+    Unauthorized(Operation),
+    #[error("not all its partitions have a leader")]
+    NoLeader,
+}
 
 pub(super) async fn plan_replacement(
     node: &Arc<Node>,
@@ -39,16 +53,17 @@ pub(super) async fn plan_replacement(
     }
     let mut changes = draft(node, access, &state, name, request.settings.unwrap_or_default(), true)?;
     changes.definition.source_cluster = check_everywhere(node, &changes.definition.source).await?;
-    plan(&changes, &state, access).await.map_err(invalid)
+    plan(&changes, &state, access).await
 }
 
 async fn plan(
     changes: &Changes,
     state: &MetadataState,
     access: &Access,
-) -> Result<v1::PlanReplacementResponse, String> {
+) -> Result<v1::PlanReplacementResponse, v1::Error> {
     let (offer, _, kind) = read_offer(changes, state).await?;
-    let copies = if let Kind::Tidelog(native) = &kind { native.mirrored_topics().await? } else { Vec::new() };
+    let copies =
+        if let Kind::Tidelog(native) = &kind { native.mirrored_topics().await.map_err(invalid)? } else { Vec::new() };
     let own_id = describe::cluster_id(state);
     let from_here = copies.iter().filter(|copy| copy.is_promoted && copy.origins.last() == Some(&own_id));
     let from_here: BTreeMap<_, _> = from_here.map(|copy| (copy.name.as_str(), copy)).collect();
@@ -56,14 +71,14 @@ async fn plan(
     let mut topics = Vec::new();
     let mut differences = Differences::default();
     for name in &offer.new_topics {
-        let refused = |reason: String| format!("topic {name} cannot be replaced: {reason}");
-        offer.check_no_loop(state, name).map_err(refused)?;
+        let refused = |reason: ReplaceError| invalid(format!("topic {name} cannot be replaced: {reason}"));
+        offer.check_no_loop(state, name).map_err(|error| refused(error.into()))?;
         let Some(topic) = state.topic_by_name(name) else { continue };
-        state.check_not_mirrored(topic.id).map_err(|error| refused(error.to_string()))?;
+        state.check_not_mirrored(topic.id).map_err(|error| refused(error.into()))?;
         // Nothing must be deleted unless all can be deleted, and copied again.
         let needs = [Operation::Delete, Operation::Create, Operation::Write];
         if let Some(lacking) = needs.into_iter().find(|it| !access.may(*it, Resource::Topic(name.as_str()))) {
-            return Err(refused(format!("you may not {lacking} it")));
+            return Err(refused(ReplaceError::Unauthorized(lacking)));
         }
         let copy = from_here.get(name.as_str()).filter(|copy| copy.source_topic_id == topic.id.as_bytes()[..]);
         if let Some(loss) = loss(&changes.node, topic, copy.copied()).await.map_err(refused)? {
@@ -75,10 +90,14 @@ async fn plan(
 }
 
 /// Compares the ends of a topic with those at which the source has ended its `copy` of that topic.
-async fn loss(node: &Node, topic: &Topic, copy: Option<&v1::MirroredTopic>) -> Result<Option<Difference>, String> {
+async fn loss(
+    node: &Node,
+    topic: &Topic,
+    copy: Option<&v1::MirroredTopic>,
+) -> Result<Option<Difference>, ReplaceError> {
     let ends = mirrors::ends(node, topic.partitions().map(|(log, _)| log)).await;
     if ends.len() < topic.partitions.len() {
-        return Err("not all its partitions have a leader".to_owned());
+        return Err(ReplaceError::NoLeader);
     }
     let remedy = format!("to keep them, first run: tidelog backup {} DIRECTORY", topic.name);
     let Some(copy) = copy else {

@@ -17,15 +17,51 @@ use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::{existing, invalid};
-use crate::batches::Committed;
+use crate::batches::{Committed, Uncopyable};
+use crate::compare::{self, CompareError};
 use crate::run::{TopicCopy, topics_of};
 use crate::source::Source;
-use crate::source::error::{SourceError, check};
+use crate::source::error::{SourceError, check, is_authorization_failure};
 use crate::source::records::{Bound, PARTITION_BYTES};
-use crate::{compare, status};
+use crate::status;
 
 /// A call begins no further fetch after this time.
 const PAGE_TIME: Duration = Duration::from_secs(2);
+
+/// Why a page of records cannot be compared. A difference between the two sides is a result, not an error.
+#[derive(Debug, thiserror::Error)]
+enum VerifyError {
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error(transparent)]
+    Uncopyable(#[from] Uncopyable),
+    #[error(transparent)]
+    Compare(#[from] CompareError),
+    #[error("the source returns nothing at offset {0}")]
+    NoProgress(Offset),
+}
+
+impl VerifyError {
+    /// Checks whether the client should ask for the same page again. Otherwise an operator must remove the cause.
+    const fn is_retriable(&self) -> bool {
+        match self {
+            Self::Source(error) => match error {
+                SourceError::Unreachable { .. } => true,
+                SourceError::Refused { code, .. } => !is_authorization_failure(*code),
+                SourceError::NoDirectory(_)
+                | SourceError::Name(_)
+                | SourceError::File { .. }
+                | SourceError::Login { .. }
+                | SourceError::Malformed { .. }
+                | SourceError::TooOld(_)
+                | SourceError::OtherCluster { .. }
+                | SourceError::OtherTopic => false,
+            },
+            Self::Uncopyable(_) => false,
+            Self::Compare(_) | Self::NoProgress(_) => true,
+        }
+    }
+}
 
 pub(super) async fn verify_mirror(
     node: &Node,
@@ -36,7 +72,7 @@ pub(super) async fn verify_mirror(
     if !access.may(Operation::Alter, Resource::Cluster) {
         drop(access.permit::<AlterCluster>(())?);
     }
-    let topic = TopicName::new(request.topic.as_str()).map_err(|error| invalid(error.to_string()))?;
+    let topic = TopicName::new(request.topic.as_str()).map_err(invalid)?;
     let _permit = access.topic::<DescribeTopic>(&TopicSelector::Name(topic.clone()), None)?;
     let (name, mirror) = existing(node, &request.name).await?;
     let state = node.metadata.state().borrow().clone();
@@ -48,7 +84,10 @@ pub(super) async fn verify_mirror(
     if let Some(target) = Target::find(node, log) {
         let source = Source::new(node, &mirror.definition.source, Some(&mirror.definition.source_cluster));
         let page = page(node, source, copy, &target, &request).await;
-        return page.map_err(|error| v1::Error { message: format!("{topic}/{partition}: {}", error.message), ..error });
+        return page.map_err(|error| {
+            let message = format!("{topic}/{partition}: {error}");
+            if error.is_retriable() { passing(message) } else { invalid(message) }
+        });
     }
     let leader = node.leadership(log).and_then(|leadership| leadership.leader).filter(|_| !request.only_local);
     let leader = leader.ok_or_else(|| passing(format!("{topic}/{partition} has no leader here")))?;
@@ -66,7 +105,7 @@ async fn page(
     copy: TopicCopy<'_>,
     target: &Target,
     request: &v1::VerifyMirrorRequest,
-) -> Result<v1::VerifyMirrorResponse, v1::Error> {
+) -> Result<v1::VerifyMirrorResponse, VerifyError> {
     let TopicCopy { topic, mirrored } = copy;
     let mut page = v1::VerifyMirrorResponse::default();
     let mut offsets = target.offsets();
@@ -98,17 +137,16 @@ async fn page(
         sleep(fetched.throttle.min(PAGE_TIME)).await;
         let Some(answer) = fetched.partitions.pop().flatten() else { continue };
         check("read", answer.error_code)?;
-        let theirs = Committed::read(&answer, position).map_err(|error| invalid(error.to_string()))?;
+        let theirs = Committed::read(&answer, position)?;
         let batches = theirs.batches.clone();
         let limits = target.settings().produce_limits(0).decode;
         page.difference = node.plane.blocking.run(move || first_undecodable(&batches, limits)).await.flatten();
         if page.difference.is_some() {
             break;
         }
-        let compared =
-            compare::with_copy(node, target, theirs, position..end, copy.is_compacted()).await.map_err(passing)?;
+        let compared = compare::with_copy(node, target, theirs, position..end, copy.is_compacted()).await?;
         if compared.next_offset == position {
-            return Err(passing(format!("the source returns nothing at offset {position}")));
+            return Err(VerifyError::NoProgress(position));
         }
         page.equal += compared.equal;
         page.compacted += compared.compacted;
@@ -139,14 +177,4 @@ fn first_undecodable(batches: &[RecordBatch], limits: DecodeLimits) -> Option<St
 /// Returns an error that the client retries.
 fn passing(message: String) -> v1::Error {
     v1::Error::new(ErrorCode::LeaderNotAvailable, message)
-}
-
-impl From<SourceError> for v1::Error {
-    fn from(error: SourceError) -> Self {
-        match error {
-            SourceError::Refused { code: 29..=31, .. } => invalid(error),
-            SourceError::Refused { .. } | SourceError::Unreachable { .. } => passing(error.to_string()),
-            _ => invalid(error),
-        }
-    }
 }

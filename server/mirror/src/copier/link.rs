@@ -9,6 +9,7 @@ use tidelog_broker::connections::in_flight::InFlightBudget;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::error::CopyError;
 use super::partition::{Assignment, Partition};
 use crate::run::Run;
 use crate::source::Source;
@@ -102,7 +103,8 @@ impl Link {
             Ok(fetched) => fetched,
             Err(error) => {
                 self.run.layout_is_outdated.notify_one();
-                self.partitions.iter_mut().for_each(|partition| partition.fail(error.to_string().into()));
+                let error = CopyError::Source(error);
+                self.partitions.iter_mut().for_each(|partition| partition.fail(&error));
                 return began + LINGER;
             }
         };

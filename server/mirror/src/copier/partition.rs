@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::connections::in_flight::InFlightBudget;
-use tidelog_broker::mirrors::{Reserved, Target};
+use tidelog_broker::mirrors::{ChangeError, Reserved, Target, UnreadableCopy};
 use tidelog_broker::removal::Removal;
 use tidelog_kafka::codec::fetch::PartitionData;
 use tidelog_log::LogIdentity;
@@ -15,10 +15,11 @@ use tidelog_proto::ids::Offset;
 use tidelog_raft::metadata::{MirrorChange, Stop, StopCause};
 use tokio::time::{Instant, timeout};
 
+use super::error::{CopyError, Recovery};
 use super::writer::{Write, Writer};
 use crate::batches::{Committed, Uncopyable};
-use crate::compare;
-use crate::progress::{MAY_HAVE_DIVERGED, Problem, Sighting};
+use crate::compare::{self, CompareError};
+use crate::progress::Sighting;
 use crate::run::Run;
 use crate::source::Source;
 use crate::source::error::{OFFSET_OUT_OF_RANGE, SourceError, check};
@@ -78,21 +79,19 @@ struct Session {
 enum End {
     /// The source may have another log now.
     Doubt,
-    Failed(Problem),
-    /// A disk lacks its reserve.
-    Full(String),
+    Failed(CopyError),
     Stopped(StopCause, Offset),
 }
 
-impl From<String> for End {
-    fn from(text: String) -> Self {
-        Self::Failed(text.into())
+impl From<CompareError> for End {
+    fn from(error: CompareError) -> Self {
+        Self::Failed(error.into())
     }
 }
 
 impl From<SourceError> for End {
     fn from(error: SourceError) -> Self {
-        error.to_string().into()
+        Self::Failed(error.into())
     }
 }
 
@@ -100,7 +99,7 @@ impl From<Uncopyable> for End {
     fn from(error: Uncopyable) -> Self {
         match error {
             Uncopyable::Overlap(offset) => Self::Stopped(StopCause::Diverged, offset),
-            _ => Self::Failed(Problem { text: error.to_string(), needs_operator: true }),
+            _ => Self::Failed(error.into()),
         }
     }
 }
@@ -132,23 +131,26 @@ impl Partition {
     /// Ends a session whose writer has failed, and begins one that is due.
     pub(super) async fn prepare(&mut self) {
         if let Some(error) = self.session.as_mut().and_then(|session| session.writer.failure()) {
-            self.fail(format!("the copy cannot be written: {error}").into());
+            self.fail(&CopyError::Write(error));
         }
         if self.session.is_none() && self.retry_at <= Instant::now() {
             match self.begin().await {
                 Ok(session) => self.session = Some(session),
-                Err(reason) => {
-                    self.fail(reason.into());
-                    self.retry_at += SLOW_RETRY;
-                }
+                Err(error) => self.fail(&CopyError::LastBatch(error)),
             }
         }
     }
 
-    pub(super) fn fail(&mut self, problem: Problem) {
+    /// Ends the session, reports why, and sets the time of the next attempt.
+    pub(super) fn fail(&mut self, error: &CopyError) {
+        let pause = match error.recovery() {
+            Recovery::Retry => RETRY,
+            Recovery::RetryLater => RETRY + SLOW_RETRY,
+            Recovery::Operator => SLOW_RETRY,
+        };
         self.session = None;
-        self.retry_at = Instant::now() + if problem.needs_operator { SLOW_RETRY } else { RETRY };
-        self.run.progress.note_problem(self.assignment.log, problem);
+        self.retry_at = Instant::now() + pause;
+        self.run.progress.note_problem(self.assignment.log, error.to_problem());
     }
 
     /// Takes the answer to a fetch that was sent at `asked_at`. Returns whether the position has moved.
@@ -174,16 +176,12 @@ impl Partition {
         match outcome {
             Ok(()) => self.session = Some(session),
             Err(End::Doubt) => {}
-            Err(End::Full(reason)) => {
-                self.fail(reason.into());
-                self.retry_at += SLOW_RETRY;
-            }
-            Err(End::Failed(problem)) => self.fail(problem),
+            Err(End::Failed(error)) => self.fail(&error),
             Err(End::Stopped(cause, offset)) => {
                 let Place { topic, partition, .. } = &self.assignment.place;
                 tracing::warn!(mirror = %self.run.changes.name, %topic, partition, ?cause, %offset, "copy stopped");
-                if let Err(reason) = self.set_stop(Some(Stop { cause, offset, is_accepted: false })).await {
-                    self.fail(format!("the copy cannot continue at offset {offset}, nor record why: {reason}").into());
+                if let Err(error) = self.set_stop(Some(Stop { cause, offset, is_accepted: false })).await {
+                    self.fail(&CopyError::StopNotStored { offset, error });
                 }
                 self.retry_at = Instant::now() + SLOW_RETRY;
             }
@@ -191,7 +189,7 @@ impl Partition {
         has_moved
     }
 
-    async fn begin(&mut self) -> Result<Session, String> {
+    async fn begin(&mut self) -> Result<Session, UnreadableCopy> {
         let Assignment { target, first_offset, .. } = &self.assignment;
         let node = self.run.node();
         let end = target.offsets().end;
@@ -208,7 +206,7 @@ impl Partition {
     }
 
     /// Finds the first offset of the last batch with records, by reading ever further back.
-    async fn last_batch(&self, end: Offset) -> Result<Option<Offset>, String> {
+    async fn last_batch(&self, end: Offset) -> Result<Option<Offset>, UnreadableCopy> {
         let target = &self.assignment.target;
         let start = target.offsets().start.max(self.assignment.first_offset);
         let mut searched_from = end;
@@ -250,7 +248,7 @@ impl Partition {
     fn shorter(&self, source_end: Offset, end: Offset) -> End {
         self.run.layout_is_outdated.notify_one();
         self.run.progress.partition(self.assignment.log, |progress| progress.is_in_doubt = true);
-        format!("{MAY_HAVE_DIVERGED}: it ends at offset {source_end}, and the copy at {end}").into()
+        End::Failed(CopyError::SourceShorter { source_end, end })
     }
 
     /// Compares what the copy has of an answer, and appends the rest.
@@ -301,7 +299,7 @@ impl Partition {
             progress.level_at(copied)
         });
         if self.assignment.accepts_loss && level_at >= Some(self.assigned_at) {
-            self.set_stop(None).await?;
+            self.set_stop(None).await.map_err(|error| End::Failed(CopyError::StopNotCleared(error)))?;
         }
         Ok(())
     }
@@ -326,12 +324,12 @@ impl Partition {
         if batches.is_empty() && !moves_start {
             return Ok(());
         }
-        if let Err(reason) = target.check_space(node) {
+        if let Err(refusal) = target.check_space(node) {
             // Only the source's deletions can free the disk.
             if let Some(start) = source_start.and_then(|start| target.next_start(node, start)) {
                 drop(timeout(SLOW_RETRY, target.group.copy_log_start(start, true)).await);
             }
-            return Err(End::Full(reason));
+            return Err(End::Failed(CopyError::DiskFull { message: refusal.message }));
         }
         let lost = session.position.get().saturating_sub(session.end.max(*first_offset).get());
         if lost > 0 {
@@ -355,7 +353,7 @@ impl Partition {
         behind.zip(*tombstones_kept).is_some_and(|(behind, kept)| behind > kept)
     }
 
-    async fn set_stop(&self, stop: Option<Stop>) -> Result<(), String> {
+    async fn set_stop(&self, stop: Option<Stop>) -> Result<(), ChangeError> {
         let LogIdentity { topic_id, partition } = self.assignment.log;
         self.run.changes.propose(MirrorChange::SetStop { topic_id, partition, stop }).await
     }

@@ -10,7 +10,6 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::permission::SeekGroup;
-use tidelog_client::{CallError, ErrorCode};
 use tidelog_link::{Needs, OwnClient};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::grpc::Method;
@@ -21,9 +20,10 @@ use tidelog_proto::queue::RECORDS_PER_CALL_MAX;
 use tidelog_raft::metadata::{MetadataState, Queue};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::error::{ImportError, PromotionError};
 use super::{AT_ONCE, RETRY};
 use crate::delivery::{Delivery, Resumption};
-use crate::image::{CALL_TIMEOUT, Part, Parts, text};
+use crate::image::{CALL_TIMEOUT, Part, Parts};
 use crate::run::{Run, TopicCopy};
 
 /// How long a call is repeated. A queue that has had no room for this long will not get any.
@@ -40,12 +40,6 @@ struct PartitionImport<'a> {
     /// Where the queue was created.
     created_at: Offset,
     resumption: Resumption,
-}
-
-enum Failure {
-    /// The leader will never take the state.
-    Refused(String),
-    Passing(String),
 }
 
 /// Returns where the resting queues of a topic read on, if they have a state to import.
@@ -74,8 +68,8 @@ pub(super) async fn import(
     state: &MetadataState,
     copies: &[TopicCopy<'_>],
     parts: &Parts,
-) -> Result<Vec<String>, String> {
-    let client = &OwnClient::new(&run.home, CALL_TIMEOUT).map_err(text)?;
+) -> Result<Vec<String>, PromotionError> {
+    let client = &OwnClient::new(&run.home, CALL_TIMEOUT)?;
     let copies: BTreeMap<_, _> = copies.iter().map(|copy| (copy.topic.id, copy)).collect();
     let mut omissions = Vec::new();
     for resting in state.mirrors().resting_queues() {
@@ -103,20 +97,24 @@ fn delivery(parts: &Parts, queue: &Queue) -> Delivery {
 
 impl PartitionImport<'_> {
     /// Returns an omission if the queue has to start at its first unsettled offset instead.
-    async fn run(self) -> Result<Option<String>, String> {
-        let place = format!("queue {} in partition {}", self.queue, self.log.partition);
-        let failed = |reason| format!("{place} does not have its state yet: {reason}");
+    async fn run(self) -> Result<Option<String>, PromotionError> {
+        let Self { queue, start, .. } = self;
+        let partition = self.log.partition;
+        let failed = |error| PromotionError::Queue { queue: queue.clone(), partition, error };
+
         match self.import().await {
             Ok(()) => Ok(None),
-            Err(Failure::Passing(reason)) => Err(failed(reason)),
-            Err(Failure::Refused(reason)) => match self.seek(self.start).await {
-                Ok(()) => Ok(Some(format!("{place} repeats the settled jobs from offset {} on: {reason}", self.start))),
-                Err(Failure::Refused(reason) | Failure::Passing(reason)) => Err(failed(reason)),
-            },
+            Err(error) if error.is_final() => {
+                self.seek(start).await.map_err(failed)?;
+                Ok(Some(format!(
+                    "queue {queue} in partition {partition} repeats the settled jobs from offset {start} on: {error}"
+                )))
+            }
+            Err(error) => Err(failed(error)),
         }
     }
 
-    async fn import(&self) -> Result<(), Failure> {
+    async fn import(&self) -> Result<(), ImportError> {
         // A late write may have changed the image since the queue was created.
         if self.resumption.read_offset < self.created_at {
             self.seek(self.resumption.read_offset).await?;
@@ -130,7 +128,7 @@ impl PartitionImport<'_> {
         Ok(())
     }
 
-    async fn seek(&self, offset: Offset) -> Result<(), Failure> {
+    async fn seek(&self, offset: Offset) -> Result<(), ImportError> {
         let partition = self.log.partition.get();
         let request = v1::SeekQueueRequest { queue: self.queue.to_string(), partition, offset: offset.get() };
         self.call(|| queues_client::SEEK_QUEUE, request).await
@@ -141,19 +139,19 @@ impl PartitionImport<'_> {
         &self,
         method: impl Fn() -> Method<Q, R>,
         request: Q,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ImportError> {
         let node = self.run.node();
         let permit = Access::own(&node.plane.gate).permit(self.queue.clone());
-        let permit = permit.map_err(|denied| Failure::Passing(v1::Error::from(denied).message))?;
+        let permit = permit.map_err(|denied| ImportError::NoPermit(Box::new(denied.into())))?;
         let began = Instant::now();
         loop {
             let failure = match node.leadership(self.log).and_then(|leadership| leadership.leader) {
-                None => Failure::Passing("it has no leader".to_owned()),
+                None => ImportError::NoLeader,
                 Some(leader) => {
                     match timeout(PATIENCE, self.client.call(&permit, leader, method(), request.clone())).await {
                         Ok(Ok(_)) => return Ok(()),
                         Ok(Err(error)) => error.into(),
-                        Err(_) => Failure::Passing("its leader does not answer".to_owned()),
+                        Err(_) => ImportError::NoAnswer,
                     }
                 }
             };
@@ -161,19 +159,6 @@ impl PartitionImport<'_> {
                 return Err(failure);
             }
             sleep(RETRY).await;
-        }
-    }
-}
-
-impl From<CallError> for Failure {
-    fn from(error: CallError) -> Self {
-        match &error {
-            CallError::Refused { error, .. }
-                if error.code == Some(ErrorCode::QueueStateFull) || !error.is_retriable() =>
-            {
-                Self::Refused(error.message.clone())
-            }
-            _ => Self::Passing(error.to_string()),
         }
     }
 }

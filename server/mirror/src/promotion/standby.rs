@@ -6,14 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message as _;
 use tidelog_broker::amqp_topology::{ContinuedQueue, Import, ImportMode};
-use tidelog_broker::mirrors::Changes;
+use tidelog_broker::mirrors::{ChangeError, Changes};
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{Effect, Name, Operation, Resource};
 use tidelog_raft::metadata::security::{Roles, Security, admin};
 use tidelog_raft::metadata::{
-    self, ConfigChange, MetadataCommand, MetadataState, MirrorChange, MirrorDefinition, QUEUES_FROZEN,
+    self, ConfigChange, MetadataCommand, MetadataError, MetadataState, MirrorChange, MirrorDefinition, QUEUES_FROZEN,
+    StoredError,
 };
 
+use super::error::PromotionError;
 use crate::differences::some_of;
 use crate::image::{Part, Parts};
 use crate::run::{Run, TopicCopy, other_topics};
@@ -21,13 +23,31 @@ use crate::run::{Run, TopicCopy, other_topics};
 /// The beginnings of the configs that depend on a cluster's own object store.
 const OF_STORE: [&str; 2] = ["local_retention", "tier"];
 
-const NOT_COPIED: &str = "they were not copied";
-
 /// The configs that are set for the source, as the image stores them.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ClusterConfigs {
     #[prost(message, repeated, tag = "1")]
     pub(crate) configs: Vec<v1::NewConfig>,
+}
+
+/// Why the configs, the bindings or the logins cannot be imported. No retry would help, so the promotion goes on without
+/// them, and reports that.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Omission {
+    #[error("they were not copied")]
+    NotCopied,
+    /// `keys` names the first of the configs that differ.
+    #[error("{keys} would also apply to this cluster's own topics")]
+    AffectsOwnTopics { keys: String },
+    #[error(transparent)]
+    Unauthorized(#[from] ChangeError),
+    #[error(transparent)]
+    Rejected(#[from] MetadataError),
+    #[error(transparent)]
+    Unencodable(#[from] StoredError),
+    /// AMQP refuses the saved topology.
+    #[error("{}", .0.message)]
+    Refused(Box<v1::Error>),
 }
 
 impl ClusterConfigs {
@@ -44,7 +64,7 @@ impl ClusterConfigs {
     }
 
     /// Returns those changes, or why a standby cannot make them.
-    pub(crate) fn changes(&self, mirror: &Changes) -> Result<Vec<ConfigChange>, String> {
+    pub(crate) fn changes(&self, mirror: &Changes) -> Result<Vec<ConfigChange>, Omission> {
         let state = mirror.state();
         let changes = self.differing(&state);
         if changes.is_empty() {
@@ -53,11 +73,12 @@ impl ClusterConfigs {
         // A new default could delete the records of topics that have nothing to do with the mirror.
         if other_topics(&state, &mirror.name).next().is_some() {
             let keys = some_of(&changes.iter().map(|change| change.key.as_str()).collect());
-            return Err(format!("{keys} would also apply to this cluster's own topics"));
+            return Err(Omission::AffectsOwnTopics { keys });
         }
         mirror.authorize(Operation::AlterConfigs, Resource::Cluster)?;
         let command = MetadataCommand::AlterClusterConfigs { changes: changes.clone() };
-        state.validate(&command).map(|_| changes).map_err(|error| error.to_string())
+        state.validate(&command)?;
+        Ok(changes)
     }
 }
 
@@ -74,9 +95,9 @@ pub(super) async fn import(
     copies: &[TopicCopy<'_>],
     parts: &Parts,
     omissions: &mut Vec<String>,
-) -> Result<bool, String> {
+) -> Result<bool, PromotionError> {
     let configs = parts.get(Part::Configs(id)).and_then(|bytes| ClusterConfigs::decode(bytes).ok());
-    match configs.ok_or_else(|| NOT_COPIED.to_owned()).and_then(|configs| configs.changes(&run.changes)) {
+    match configs.ok_or(Omission::NotCopied).and_then(|configs| configs.changes(&run.changes)) {
         Ok(changes) if changes.is_empty() => {}
         Ok(changes) => run.changes.alter_cluster_configs(changes).await?,
         Err(reason) => omissions.push(format!("the configs of the cluster are not imported: {reason}")),
@@ -89,14 +110,14 @@ pub(super) async fn import(
 
     let bindings = match parts.get(Part::Amqp(id)) {
         Some(saved) => import_amqp(run, copies, saved, omissions).await?,
-        None => Err(NOT_COPIED.to_owned()),
+        None => Err(Omission::NotCopied),
     };
     if let Err(reason) = &bindings {
         omissions.push(format!("AMQP's exchanges and bindings are not imported: {reason}"));
     }
 
     let logins = parts.get(Part::Logins(id)).and_then(Security::decode_logins);
-    match logins.ok_or_else(|| NOT_COPIED.to_owned()).and_then(|logins| login_changes(&run.changes, &logins)) {
+    match logins.ok_or(Omission::NotCopied).and_then(|logins| login_changes(&run.changes, &logins)) {
         Ok(changes) => {
             for change in changes {
                 run.changes.propose(change).await?;
@@ -113,7 +134,7 @@ async fn import_amqp(
     copies: &[TopicCopy<'_>],
     saved: Bytes,
     omissions: &mut Vec<String>,
-) -> Result<Result<(), String>, String> {
+) -> Result<Result<(), Omission>, PromotionError> {
     let state = run.changes.state();
     let ends: BTreeMap<_, _> = copies.iter().map(|copy| (copy.topic.id, &copy.mirrored.ends)).collect();
     let queues = state.queues().filter_map(|queue| {
@@ -130,13 +151,13 @@ async fn import_amqp(
             }));
             Ok(Ok(()))
         }
-        Err(error) if error.retriable => Err(format!("AMQP's bindings are not imported yet: {}", error.message)),
-        Err(error) => Ok(Err(error.message)),
+        Err(error) if error.retriable => Err(PromotionError::Bindings(Box::new(error))),
+        Err(error) => Ok(Err(Omission::Refused(Box::new(error)))),
     }
 }
 
 /// Returns the changes that give this cluster the source's logins, after trying them on a copy of the metadata.
-fn login_changes(mirror: &Changes, source: &Security) -> Result<Vec<MirrorChange>, String> {
+fn login_changes(mirror: &Changes, source: &Security) -> Result<Vec<MirrorChange>, Omission> {
     if source.users.is_empty() {
         return Ok(Vec::new());
     }
@@ -155,8 +176,8 @@ fn login_changes(mirror: &Changes, source: &Security) -> Result<Vec<MirrorChange
     let changes: Vec<_> = withdrawn.chain(copied).collect();
     for change in &changes {
         let command = MetadataCommand::ChangeMirror { name: mirror.name.clone(), change: change.clone() };
-        command.encode().map_err(|error| error.to_string())?;
-        state.apply(state.metadata_version().next(), &command).map_err(|error| error.to_string())?;
+        command.encode()?;
+        state.apply(state.metadata_version().next(), &command)?;
     }
     Ok(changes)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tidelog_kafka::admin::topic_configs::change;
 use tidelog_kafka::codec::describe_configs::{self, DescribeConfigsResourceResult as Described};
 use tidelog_proto::ids::TopicName;
-use tidelog_raft::metadata::{ClusterVersion, TOPIC_BATCH_BYTES_MAX, TopicConfigs, canonical_config};
+use tidelog_raft::metadata::{ClusterVersion, TOPIC_BATCH_BYTES_MAX, TopicConfigError, TopicConfigs, canonical_config};
 
 use super::error::{SourceError, check};
 use super::{ITEMS_MAX, Source};
@@ -43,17 +43,29 @@ const TIMESTAMP_LIMITS: [&str; 2] = ["message.timestamp.before.max.ms", "message
 /// The beginnings of the configs that depend on the source's brokers and object store.
 const LEFT_OUT: [&str; 4] = ["local.retention.", "min.insync.replicas", "remote.", "tier"];
 
+/// Why the configs of a topic are not copied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigsError {
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error("the source's {name} cannot be set here: {error}")]
+    Unsupported { name: String, error: TopicConfigError },
+    /// The configs were read, but a shorter retention could delete records that only the copy still has.
+    #[error("the source may lack copied records")]
+    PossiblyDiverged,
+}
+
 impl Source {
     /// Returns the configs of each topic, or why they are unknown. Adds those that have no equivalent to `differences`.
     pub(crate) async fn configs(
         &mut self,
         topics: &[TopicName],
         differences: &mut Differences,
-    ) -> Result<BTreeMap<String, Result<TopicConfigs, String>>, SourceError> {
+    ) -> Result<BTreeMap<String, Result<TopicConfigs, ConfigsError>>, SourceError> {
         let mut all = BTreeMap::new();
         for topics in topics.chunks(ITEMS_MAX) {
             for topic in self.describe_configs(topics).await? {
-                let checked = check("describe configs", topic.error_code).map_err(String::from);
+                let checked = check("describe configs", topic.error_code).map_err(ConfigsError::from);
                 let configs = checked.and_then(|()| converted(&topic.resource_name, &topic.configs, differences));
                 all.insert(topic.resource_name, configs);
             }
@@ -107,7 +119,11 @@ impl Source {
 }
 
 /// Converts the configs of a topic. Those of other vendors are left out.
-fn converted(topic: &str, described: &[Described], differences: &mut Differences) -> Result<TopicConfigs, String> {
+fn converted(
+    topic: &str,
+    described: &[Described],
+    differences: &mut Differences,
+) -> Result<TopicConfigs, ConfigsError> {
     let mut differs = |message: String, remedy: &str| {
         differences.add(Difference::change("topic-config", message, remedy), [topic]);
     };
@@ -133,7 +149,7 @@ fn converted(topic: &str, described: &[Described], differences: &mut Differences
             Err(_) => None,
         };
         if let Some(error) = failure.filter(|_| DECISIVE.contains(&name)) {
-            return Err(format!("the source's {name} cannot be set here: {error}"));
+            return Err(ConfigsError::Unsupported { name: name.to_owned(), error });
         }
         differs(format!("{name} has no equivalent here, and is not copied"), "check that no application needs it");
     }

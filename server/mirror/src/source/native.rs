@@ -3,25 +3,28 @@
 pub(crate) mod standby;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tidelog_broker::mirrors::{SourceOwner, SourceQueue, SourceSchedule};
 use tidelog_client::{
-    Client, Credentials, Queue, QueueDescription, QueueListing, QueueOwner, ScheduleListing, embedded,
+    AdminError, CallError, Client, Credentials, Queue, QueueDescription, QueueError, QueueListing, QueueOwner,
+    ScheduleListing, embedded,
 };
 use tidelog_proto::api::v1::{self, mirrors_client};
-use tidelog_proto::group::GroupId;
-use tidelog_proto::ids::TopicName;
-use tidelog_proto::security::Name;
+use tidelog_proto::group::{GroupId, GroupNameError};
+use tidelog_proto::ids::{TopicName, TopicNameError};
+use tidelog_proto::security::{Name, ParseError};
 use tidelog_raft::metadata::ConfigChange;
 
 use super::Source;
+use super::error::SourceError;
 use crate::delivery::{Delivery, PartitionDelivery};
 use crate::differences::{Difference, Differences};
 use crate::image::PART_BYTES_MAX;
+
+const UNREADABLE: &str = "cannot read the queues and mirrors of the source";
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -50,8 +53,31 @@ pub(crate) enum Kind {
 #[derive(Debug)]
 pub(crate) struct Native(Client);
 
+/// Why the queues, schedules or mirrors of a Tidelog source cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NativeError {
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error("{UNREADABLE}: {0}")]
+    Call(#[from] CallError),
+    #[error("{UNREADABLE}: {0}")]
+    Admin(#[from] AdminError),
+    #[error("{UNREADABLE}: {0}")]
+    Queue(#[from] QueueError),
+    #[error("{UNREADABLE}: {0}")]
+    QueueName(#[from] GroupNameError),
+    #[error("{UNREADABLE}: {0}")]
+    TopicName(#[from] TopicNameError),
+    #[error("{UNREADABLE}: {0}")]
+    UserName(#[from] ParseError),
+    #[error("not all its partitions have a leader at the source")]
+    NoLeader,
+    #[error("the source's user may not read the task of schedule {schedule}")]
+    HiddenTask { schedule: String },
+}
+
 impl Kind {
-    pub(crate) async fn find(source: &mut Source, topics: &[TopicName]) -> Result<Self, String> {
+    pub(crate) async fn find(source: &mut Source, topics: &[TopicName]) -> Result<Self, NativeError> {
         match source.is_tidelog(topics).await? {
             None => Ok(Self::Unknown),
             Some(false) => Ok(Self::Kafka),
@@ -60,16 +86,16 @@ impl Kind {
     }
 
     /// Returns the topics that the source copies itself, each with the clusters that its records come from.
-    pub(crate) async fn origins(&self) -> Result<BTreeMap<String, Vec<String>>, String> {
+    pub(crate) async fn origins(&self) -> Result<BTreeMap<String, Vec<String>>, NativeError> {
         let Self::Tidelog(Native(client)) = self else { return Ok(BTreeMap::new()) };
-        let topics = client.admin().list_mirrors().await.map_err(failed)?.into_iter().flat_map(|mirror| mirror.topics);
+        let topics = client.admin().list_mirrors().await?.into_iter().flat_map(|mirror| mirror.topics);
         Ok(topics.filter(|topic| !topic.is_promoted).map(|topic| (topic.name, topic.origins)).collect())
     }
 }
 
 impl Native {
     /// Connects to the brokers of the source's last layout.
-    pub(crate) async fn connect(source: &mut Source) -> Result<Self, String> {
+    pub(crate) async fn connect(source: &mut Source) -> Result<Self, NativeError> {
         let file = source.file().await?;
         let mut client = Client::builder(source.known.join(",")).request_timeout(TIMEOUT);
         if let Some(tls) = file.tls {
@@ -78,17 +104,17 @@ impl Native {
         if let Some(login) = file.login {
             client = client.credentials(Credentials::password(login.user, login.password.expose()));
         }
-        client.connect().await.map(Self).map_err(failed)
+        Ok(Self(client.connect().await?))
     }
 
-    pub(crate) async fn queues(&self) -> Result<Vec<QueueListing>, String> {
-        self.0.queues().await.map_err(failed)
+    pub(crate) async fn queues(&self) -> Result<Vec<QueueListing>, NativeError> {
+        Ok(self.0.queues().await?)
     }
 
     /// Lists the topics that the source's own mirrors have created.
-    pub(crate) async fn mirrored_topics(&self) -> Result<Vec<v1::MirroredTopic>, String> {
+    pub(crate) async fn mirrored_topics(&self) -> Result<Vec<v1::MirroredTopic>, NativeError> {
         let listed = embedded::call_any(&self.0, mirrors_client::LIST_MIRRORS, v1::ListMirrorsRequest {}).await;
-        Ok(listed.map_err(failed)?.mirrors.into_iter().flat_map(|mirror| mirror.topics).collect())
+        Ok(listed?.mirrors.into_iter().flat_map(|mirror| mirror.topics).collect())
     }
 
     /// Reads the state and the schedules of queues, in their order. Adds the jobs that will repeat to `differences`.
@@ -97,14 +123,14 @@ impl Native {
         queues: &[&QueueListing],
         extent: Extent<'_>,
         differences: &mut Differences,
-    ) -> Result<Vec<Result<SourceQueue, String>>, String> {
+    ) -> Result<Vec<Result<SourceQueue, NativeError>>, NativeError> {
         if queues.is_empty() {
             return Ok(Vec::new());
         }
-        let scheduled = self.0.scheduled_queues().await.map_err(failed)?;
+        let scheduled = self.0.scheduled_queues().await?;
         let scheduled: BTreeSet<_> = scheduled.into_iter().map(|queue| queue.name).collect();
         let described = self.0.describe_queues(queues, TIMEOUT).await;
-        let owners = self.0.queues_with_owners().await.map_err(failed)?;
+        let owners = self.0.queues_with_owners().await?;
         let owners: BTreeMap<_, _> = owners.into_iter().filter_map(|(it, owner)| Some((it.name, owner?))).collect();
         let mut reads = Vec::new();
         for queue in queues {
@@ -138,17 +164,17 @@ impl Native {
         owner: Option<&QueueOwner>,
         has_schedules: bool,
         extent: Extent<'_>,
-    ) -> Result<SourceQueue, String> {
-        let described = described.ok_or("not all its partitions have a leader at the source")?;
-        let queue = self.0.listed_queue(listing.clone()).map_err(failed)?;
-        let schedules = if has_schedules { queue.schedules().await.map_err(failed)? } else { Vec::new() };
+    ) -> Result<SourceQueue, NativeError> {
+        let described = described.ok_or(NativeError::NoLeader)?;
+        let queue = self.0.listed_queue(listing.clone())?;
+        let schedules = if has_schedules { queue.schedules().await? } else { Vec::new() };
         let set = listing.configs.iter().filter(|(_, (_, is_default))| !is_default);
         let delivery = delivery(&queue, described, extent).await?;
         let bytes = Some(delivery.to_bytes()).filter(|bytes: &Bytes| extent.has_image && bytes.len() <= PART_BYTES_MAX);
         Ok(SourceQueue {
-            name: GroupId::new(listing.name.as_str()).map_err(failed)?,
-            topic: TopicName::new(listing.topic.as_str()).map_err(failed)?,
-            dead_letter_topic: listing.dead_letter_topic.as_deref().map(TopicName::new).transpose().map_err(failed)?,
+            name: GroupId::new(listing.name.as_str())?,
+            topic: TopicName::new(listing.topic.as_str())?,
+            dead_letter_topic: listing.dead_letter_topic.as_deref().map(TopicName::new).transpose()?,
             configs: set
                 .map(|(key, (value, _))| ConfigChange { key: key.clone(), value: Some(value.clone()) })
                 .collect(),
@@ -165,9 +191,9 @@ impl Native {
 }
 
 impl Extent<'_> {
-    fn owner(self, user: Option<String>, is_suspended: bool) -> Result<SourceOwner, String> {
+    fn owner(self, user: Option<String>, is_suspended: bool) -> Result<SourceOwner, NativeError> {
         Ok(match user.map(Name::new) {
-            Some(user) if is_suspended => SourceOwner::Suspended(user.map_err(failed)?),
+            Some(user) if is_suspended => SourceOwner::Suspended(user?),
             Some(Ok(user)) if self.users.contains(&user) => SourceOwner::Copied(user),
             _ => SourceOwner::Unknown,
         })
@@ -175,11 +201,11 @@ impl Extent<'_> {
 }
 
 /// Exports the partitions that have unsettled jobs.
-async fn delivery(queue: &Queue, described: &QueueDescription, extent: Extent<'_>) -> Result<Delivery, String> {
+async fn delivery(queue: &Queue, described: &QueueDescription, extent: Extent<'_>) -> Result<Delivery, NativeError> {
     let mut partitions = Vec::new();
     for it in &described.partitions {
         partitions.push(if extent.has_image && it.first_unsettled_offset < it.end_offset {
-            PartitionDelivery::of(&queue.export_state(it.partition).await.map_err(failed)?)
+            PartitionDelivery::of(&queue.export_state(it.partition).await?)
         } else {
             PartitionDelivery::starting_at(it.first_unsettled_offset)
         });
@@ -197,18 +223,14 @@ fn settled_out_of_order(queue: &QueueDescription) -> u64 {
 }
 
 /// Converts a schedule; `None` if it has no further tick.
-fn schedule(listed: ScheduleListing, extent: Extent<'_>) -> Result<Option<SourceSchedule>, String> {
+fn schedule(listed: ScheduleListing, extent: Extent<'_>) -> Result<Option<SourceSchedule>, NativeError> {
     let ScheduleListing { schedule: it, has_task, next_ms, last_ms, owner, suspension, .. } = listed;
     if !has_task {
-        return Err(format!("the source's user may not read the task of schedule {}", it.name));
+        return Err(NativeError::HiddenTask { schedule: it.name });
     }
     let headers = it.headers.into_iter().map(|(key, value)| v1::RecordHeader { key, value }).collect();
     let task = Some(v1::Record { key: it.key, value: it.value, headers, ..v1::Record::default() });
     let schedule = v1::Schedule { name: it.name, cron: it.cron, time_zone: it.time_zone, task };
     let owner = extent.owner(owner, suspension.is_some())?;
     Ok(next_ms.map(|next_ms| SourceSchedule { schedule, after_ms: next_ms.saturating_sub(1), last_ms, owner }))
-}
-
-fn failed(error: impl fmt::Display) -> String {
-    format!("cannot read the queues and mirrors of the source: {error}")
 }

@@ -9,10 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_broker::mirrors::ChangeError;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{MirrorChange, MirrorPhase, Stop, StopCause};
 
+use super::error::SurveyError;
 use super::held::Held;
 use super::unlisted::is_deleted;
 use crate::progress::MAY_HAVE_DIVERGED;
@@ -38,7 +40,7 @@ impl Deletions {
     }
 
     /// Stores the removals, so that they outlast this leader. Returns whether any copy waits for its deletion.
-    pub(super) async fn mark(&mut self, run: &Run) -> Result<bool, String> {
+    pub(super) async fn mark(&mut self, run: &Run) -> Result<bool, ChangeError> {
         let state = run.changes.state();
         let mut is_any = false;
         for copy in run.topics_in(&state, MirrorPhase::Copying) {
@@ -60,7 +62,7 @@ impl Deletions {
         layout: &Layout,
         held: &Held,
         problems: &mut Vec<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), SurveyError> {
         let state = run.changes.state();
         self.waiting.retain(|topic_id, _| state.topic(*topic_id).is_some());
         let mut removed = run.topics_in(&state, MirrorPhase::Copying);
@@ -94,7 +96,7 @@ fn has_diverged(copy: &TopicCopy<'_>) -> bool {
 }
 
 /// Stops a copy that was longer than the source's topic, which can no longer refute that. Returns whether it was.
-async fn stop_if_in_doubt(run: &Run, copy: TopicCopy<'_>) -> Result<bool, String> {
+async fn stop_if_in_doubt(run: &Run, copy: TopicCopy<'_>) -> Result<bool, ChangeError> {
     let reports = status::gather(run.node(), &run.progress, &run.changes.name, false).await.partitions;
     let mut of_topic = reports.iter().filter(|report| report.topic == copy.topic.name.as_str());
     // A stop that a leader has stored since the round began has no such problem, but counts too.

@@ -11,6 +11,7 @@ use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_raft::metadata::{MetadataState, MirrorPhase, Queue, Topic};
 use tokio::time::Instant;
 
+use super::error::SurveyError;
 use super::held::{Ends, Held, Reading};
 use super::{Offer, unlisted};
 use crate::differences::Differences;
@@ -18,6 +19,7 @@ use crate::doubt;
 use crate::image::{Image, Part};
 use crate::run::Run;
 use crate::source::Source;
+use crate::source::error::SourceError;
 use crate::source::layout::Layout;
 use crate::source::native::{Extent, Native};
 use crate::source::records::Bound;
@@ -55,7 +57,7 @@ impl Queues {
         offer: &Offer,
         extent: Extent<'_>,
         problems: &mut Vec<String>,
-    ) -> Result<Differences, String> {
+    ) -> Result<Differences, SurveyError> {
         let state = run.changes.state();
         let followed = followed(run, &state, &offer.layout);
         let listings = offer.queues.iter().filter(|queue| followed.contains_key(queue.topic.as_str()));
@@ -92,7 +94,8 @@ impl Queues {
             let related = [Some(listing.topic.as_str()), listing.dead_letter_topic.as_deref(), of_main];
             let related: Vec<_> =
                 related.into_iter().flatten().filter_map(|name| followed.get(name).copied()).collect();
-            match source_ends(source, &offer.layout, &related).await.and_then(|ends| Ok((queue?, ends))) {
+            let ends = source_ends(source, &offer.layout, &related).await.map_err(SurveyError::Source);
+            match ends.and_then(|ends| Ok((queue?, ends))) {
                 Ok((queue, ends)) => changed.push(self.held.reading(queue, ends)),
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", listing.name)),
             }
@@ -150,7 +153,7 @@ impl Queues {
     }
 
     /// Stores the first unsettled offsets before the rest of the state, which a promotion takes to be no newer.
-    async fn store(&mut self, run: &Run, queue: &SourceQueue) -> Result<(), String> {
+    async fn store(&mut self, run: &Run, queue: &SourceQueue) -> Result<(), SurveyError> {
         if let Some(excluded) = queue.dead_letter_topic.as_ref().filter(|topic| run.selection.excludes(topic.as_str()))
         {
             run.changes.create_dead_letters(queue, excluded).await?;
@@ -158,7 +161,8 @@ impl Queues {
         run.changes.put_queue(queue).await?;
         let topic_id = run.changes.state().mirrors().resting_queue(&queue.name).map(|resting| resting.topic_id);
         let Some((topic_id, delivery)) = topic_id.zip(queue.delivery.as_deref()) else { return Ok(()) };
-        self.image.put(Part::Queue(topic_id, &queue.name), Some(delivery).filter(|bytes| !bytes.is_empty())).await
+        self.image.put(Part::Queue(topic_id, &queue.name), Some(delivery).filter(|bytes| !bytes.is_empty())).await?;
+        Ok(())
     }
 }
 
@@ -172,7 +176,7 @@ pub(super) fn followed<'a>(run: &'a Run, state: &'a MetadataState, layout: &Layo
     copies.map(|copy| (copy.topic.name.as_str(), &**copy.topic)).collect()
 }
 
-async fn source_ends(source: &mut Source, layout: &Layout, topics: &[&Topic]) -> Result<Ends, String> {
+async fn source_ends(source: &mut Source, layout: &Layout, topics: &[&Topic]) -> Result<Ends, SourceError> {
     let mut ends = Ends::new();
     for topic in topics {
         let theirs = source.bounds(&layout.places(&topic.name)?, Bound::End).await?;

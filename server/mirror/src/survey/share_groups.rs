@@ -9,11 +9,13 @@ use tidelog_proto::ids::{Offset, PartitionId, TopicName};
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_raft::metadata::{ConfigChange, Topic, canonical_queue_config};
 
+use super::error::ShareGroupError;
 use super::queues::{Followed, followed, running};
 use crate::differences::{Difference, Differences};
 use crate::run::Run;
 use crate::source::Source;
 use crate::source::configs::GROUP;
+use crate::source::error::SourceError;
 use crate::source::groups::{SourceGroup, Starts};
 use crate::source::layout::Layout;
 use crate::source::records::Bound;
@@ -37,7 +39,7 @@ pub(super) struct ShareGroups<'a> {
 }
 
 impl ShareGroups<'_> {
-    pub(super) async fn copy(mut self, problems: &mut Vec<String>) -> Result<Differences, String> {
+    pub(super) async fn copy(mut self, problems: &mut Vec<String>) -> Result<Differences, SourceError> {
         let run = self.run;
         let state = run.changes.state();
         let followed = followed(run, &state, self.layout);
@@ -59,7 +61,11 @@ impl ShareGroups<'_> {
     }
 
     /// Returns the mirrored topics that the group reads.
-    async fn copy_group(&mut self, group: &SourceGroup, followed: &Followed<'_>) -> Result<Vec<String>, String> {
+    async fn copy_group(
+        &mut self,
+        group: &SourceGroup,
+        followed: &Followed<'_>,
+    ) -> Result<Vec<String>, ShareGroupError> {
         let mut by_topic = self.source.unsettled(group).await?;
         by_topic.retain(|topic, _| followed.contains_key(topic.as_str()));
         if by_topic.is_empty() {
@@ -74,10 +80,10 @@ impl ShareGroups<'_> {
                 .add(Difference::change("share-group", message, remedy).of_group(&group.name), by_topic.keys());
         }
         let configs = configs.unwrap_or_default();
-        let id = GroupId::new(group.name.as_str()).map_err(|error| error.to_string())?;
+        let id = GroupId::new(group.name.as_str())?;
         for (topic, known) in &by_topic {
             let topic = followed[topic.as_str()];
-            let name = self.run.changes.state().share_queue_name(&id, topic).ok_or("its names are taken")?;
+            let name = self.run.changes.state().share_queue_name(&id, topic).ok_or(ShareGroupError::NamesTaken)?;
             let mut queue = SourceQueue {
                 starts: self.starts(&name, topic, known, &configs).await?,
                 name,
@@ -102,7 +108,7 @@ impl ShareGroups<'_> {
         topic: &Topic,
         known: &Starts,
         configs: &GroupConfigs,
-    ) -> Result<Vec<Offset>, String> {
+    ) -> Result<Vec<Offset>, SourceError> {
         let partitions = || (0..topic.partition_count()).map(PartitionId::new);
         let skips_history = configs.get("share.auto.offset.reset").is_some_and(|reset| reset == "latest");
         if !skips_history || partitions().all(|partition| known.contains_key(&partition)) {
@@ -141,10 +147,11 @@ impl ShareGroups<'_> {
         configs: &GroupConfigs,
     ) -> Option<TopicName> {
         let created = async {
-            let name = TopicName::new(format!("{}{DLQ_SUFFIX}", queue.name)).map_err(|error| error.to_string())?;
-            self.run.changes.create_dead_letters(queue, &name).await.map(|()| name)
+            let name = TopicName::new(format!("{}{DLQ_SUFFIX}", queue.name))?;
+            self.run.changes.create_dead_letters(queue, &name).await?;
+            Ok(name)
         };
-        let created: Result<TopicName, String> = created.await;
+        let created: Result<TopicName, ShareGroupError> = created.await;
         let Some(former) = configs.get("errors.deadletterqueue.topic.name").filter(|name| !name.is_empty()) else {
             return created.ok();
         };

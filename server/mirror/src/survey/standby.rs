@@ -20,9 +20,10 @@ use crate::image::{Image, PART_BYTES_MAX, Part};
 use crate::promotion::standby::{ClusterConfigs, spared_users};
 use crate::run::{Run, other_topics};
 use crate::source::Source;
+use crate::source::error::SourceError;
 use crate::source::layout::Layout;
 use crate::source::native::Native;
-use crate::source::native::standby::Unreadable;
+use crate::source::native::standby::{ReadFailure, Unreadable};
 
 const NO_LOGINS: &str = "users, passwords, tokens, rules and quotas are not copied";
 const NO_BINDINGS: &str = "AMQP's exchanges and bindings are not copied";
@@ -121,8 +122,7 @@ impl Standby {
             exported => exported?,
         };
         let new = exported.logins.map(|bytes| Some((Security::decode_logins(bytes.clone())?, bytes)));
-        let (logins, bytes) =
-            new.unwrap_or(known).ok_or_else(|| Unreadable::Failed("they are malformed".to_owned()))?;
+        let (logins, bytes) = new.unwrap_or(known).ok_or(Unreadable::Failed(ReadFailure::MalformedLogins))?;
 
         let state = run.changes.state();
         let own = state.security();
@@ -221,9 +221,9 @@ pub(super) async fn check_all_is_shown(
     source: &mut Source,
     layout: &Layout,
     differences: &mut Differences,
-) -> Result<(), String> {
+) -> Result<(), SourceError> {
     let Some(address) = layout.brokers.values().next() else { return Ok(()) };
-    let topic = TopicName::new(ANY_NAME).map_err(|error| error.to_string())?;
+    let topic = TopicName::new(ANY_NAME).expect("the name is valid");
     let answer = source.layout(Some(std::slice::from_ref(&topic))).await?.topic_id(&topic);
     let shows_topics = answer.err().is_none_or(|error| error.is_topic_gone());
     let shows_groups = source.shows_group(address, ANY_NAME).await?;

@@ -7,6 +7,7 @@ use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{MirrorChange, MirrorPhase, Queue};
 
 use super::Offer;
+use super::error::SurveyError;
 use super::queues::Followed;
 use crate::doubt;
 use crate::run::{Run, TopicCopy};
@@ -21,12 +22,12 @@ pub(super) async fn review(
     offer: &Offer,
     followed: &Followed<'_>,
     problems: &mut Vec<String>,
-) -> Result<Vec<GroupId>, String> {
+) -> Result<Vec<GroupId>, SurveyError> {
     let state = run.changes.state();
     let copies = run.topics_in(&state, MirrorPhase::Copying);
     let copies: BTreeMap<_, _> = copies.into_iter().map(|copy| (copy.topic.id, copy)).collect();
     let listed: BTreeMap<_, _> = offer.queues.iter().map(|it| (it.name.as_str(), it.topic.as_str())).collect();
-    let address = offer.layout.brokers.values().next().ok_or("the source lists no broker")?;
+    let address = offer.layout.brokers.values().next().ok_or(SurveyError::NoBroker)?;
     let mut changes = Vec::new();
     let mut missing = Vec::new();
     for queue in state.mirrors().resting_queues() {

@@ -1,9 +1,8 @@
 //! Reads what only a standby copies: logins, cluster configs, and the records of `__amqp`.
 
-use std::fmt;
-
 use tidelog_client::{
-    AdminError, BrokerError, CallError, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, Position, embedded,
+    AdminError, BrokerError, CallError, ConsumeError, ConsumedRecord, Consumer, ConsumerConfigError, ErrorCode, Offset,
+    Position, embedded,
 };
 use tidelog_proto::api::v1::{self, mirrors_client};
 use tidelog_proto::security::AMQP_TOPIC;
@@ -15,12 +14,31 @@ use super::{Native, TIMEOUT};
 /// Why a part of the source cannot be read.
 #[derive(Debug)]
 pub(crate) enum Unreadable {
-    /// The source's user lacks a permission, or the connection lacks TLS.
+    /// The source's user lacks a permission, or the connection lacks TLS. The string is the source's own message.
     Denied(String),
     /// The source's release or cluster version lacks the call.
     TooOld,
     /// A later attempt may succeed.
-    Failed(String),
+    Failed(ReadFailure),
+}
+
+/// A failure to read a part of the source that a later attempt may not have.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadFailure {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+    #[error(transparent)]
+    Consumer(#[from] ConsumerConfigError),
+    #[error(transparent)]
+    Consume(#[from] ConsumeError),
+    #[error("its leader does not answer")]
+    NoAnswer,
+    #[error("they are malformed")]
+    MalformedLogins,
 }
 
 /// The new records of `__amqp`.
@@ -65,7 +83,7 @@ impl Native {
 impl AmqpRecords {
     pub(crate) async fn next(&mut self) -> Result<Option<ConsumedRecord>, Unreadable> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
-        let next = timeout(TIMEOUT, reader.next()).await.map_err(|_| failed("its leader does not answer"))?;
+        let next = timeout(TIMEOUT, reader.next()).await.map_err(|_| failed(ReadFailure::NoAnswer))?;
         next.transpose().map_err(|error| match &error {
             ConsumeError::Refused { error, .. } => error.into(),
             _ => failed(error),
@@ -80,7 +98,7 @@ impl From<&BrokerError> for Unreadable {
             Some(ErrorCode::TopicAuthorizationFailed | ErrorCode::ClusterAuthorizationFailed) => {
                 Self::Denied(error.message.clone())
             }
-            _ => failed(error),
+            _ => failed(error.clone()),
         }
     }
 }
@@ -112,6 +130,6 @@ const fn refusal(error: &AdminError) -> Option<&BrokerError> {
     }
 }
 
-fn failed(error: impl fmt::Display) -> Unreadable {
-    Unreadable::Failed(error.to_string())
+fn failed(error: impl Into<ReadFailure>) -> Unreadable {
+    Unreadable::Failed(error.into())
 }
