@@ -281,10 +281,12 @@ impl Groups {
 
     /// Rebalances each group whenever its members or topics change. Different groups are rebalanced concurrently.
     async fn rebalance_groups(&self) {
-        let (mut metadata, mut ticks) = (self.metadata.clone(), interval(TICK));
+        let mut metadata = self.metadata.clone();
+        let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut planned_for = metadata.borrow().clone();
-        let (mut balancing, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut balancing = FuturesUnordered::new();
+        let mut busy = BTreeSet::new();
         loop {
             let changed = self.sessions.lock().as_mut().map_or_default(Sessions::take_changed);
             let (later, now): (BTreeSet<_>, BTreeSet<_>) =

@@ -65,7 +65,8 @@ impl Committed {
         let mut rest = response.records.0.first().cloned().unwrap_or_default();
         while let Some(batch) = take_batch(&mut rest, self.next_offset)? {
             let header = batch.header();
-            let (base_offset, next_offset) = (header.base_offset(), header.next_offset());
+            let base_offset = header.base_offset();
+            let next_offset = header.next_offset();
             let damaged = |error| Uncopyable::Damaged(base_offset, error);
             while let Some(begun) = aborted.pop_if(|it| it.first_offset <= header.last_offset().get().cast_signed()) {
                 aborting.insert(begun.producer_id.cast_unsigned());

@@ -141,7 +141,8 @@ impl Groups {
         let mut writes = FuturesUnordered::new();
         let mut conversions = FuturesUnordered::new();
         loop {
-            let (now, mut tick) = (Instant::now(), None);
+            let now = Instant::now();
+            let mut tick = None;
             if let Some(ClassicGroups { groups, converting, bytes }) = self.classic.lock().as_mut() {
                 for (group_id, conversion) in converting.iter_mut() {
                     conversions.extend(conversion.take().map(|it| self.commit_conversion(group_id.clone(), it)));

@@ -74,7 +74,8 @@ mod tests {
     /// Regression: a clock that was 8 days ahead for 40 s expired every idle group.
     #[test]
     fn clock_that_is_ahead_for_hours_expires_no_group() {
-        let (mut groups, start) = (IdleGroups::default(), Instant::now());
+        let mut groups = IdleGroups::default();
+        let start = Instant::now();
         let over: Vec<usize> = (0..24).map(|hours| count_expired(&mut groups, start, hours, 8 * 24, 0)).collect();
         assert_eq!(over, [0; 24]);
         assert_eq!(count_expired(&mut groups, start, 25, 0, 0), 0);
@@ -83,7 +84,8 @@ mod tests {
 
     #[test]
     fn group_without_offsets_expires_after_minutes() {
-        let (mut groups, start) = (IdleGroups::default(), Instant::now());
+        let mut groups = IdleGroups::default();
+        let start = Instant::now();
         let over = [0, 9, 10].map(|minutes| {
             let idle = [(GroupId::new("g").expect("a name"), 0, false)];
             groups
@@ -100,7 +102,8 @@ mod tests {
 
     #[test]
     fn idle_time_under_other_coordinators_counts_after_a_day() {
-        let (mut groups, start) = (IdleGroups::default(), Instant::now());
+        let mut groups = IdleGroups::default();
+        let start = Instant::now();
         let six_days_ago = -6 * 24 * 3_600_000;
         assert_eq!(count_expired(&mut groups, start, 0, 0, six_days_ago), 0);
         assert_eq!(count_expired(&mut groups, start, 23, 0, six_days_ago), 0);
@@ -109,7 +112,8 @@ mod tests {
 
     #[test]
     fn activity_restarts_the_retention_even_if_it_lies_in_the_future() {
-        let (mut groups, start) = (IdleGroups::default(), Instant::now());
+        let mut groups = IdleGroups::default();
+        let start = Instant::now();
         let in_a_year = 365 * 24 * 3_600_000;
         assert_eq!(count_expired(&mut groups, start, 0, 0, 0), 0);
         assert_eq!(count_expired(&mut groups, start, 100, 0, in_a_year), 0);

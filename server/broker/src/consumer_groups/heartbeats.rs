@@ -110,7 +110,8 @@ pub fn short_epoch(epoch: GroupEpoch) -> i32 {
 
 /// Returns the last epoch up to `current` that has this short form.
 pub(super) fn full_epoch(short: i32, current: GroupEpoch) -> Option<GroupEpoch> {
-    let (rest, current) = (u64::try_from(short).ok()?.checked_sub(1)?, current.get().get());
+    let rest = u64::try_from(short).ok()?.checked_sub(1)?;
+    let current = current.get().get();
     Some(GroupEpoch::new(RaftIndex::new(current - current.checked_sub(rest)? % EPOCHS)))
 }
 
@@ -155,7 +156,8 @@ impl Groups {
         if is_changed {
             self.change(group_id, self.join_of_kafka(member_id.clone(), member.clone())).await?;
         }
-        let (epoch, now) = (self.stored(group_id).ok_or(HeartbeatError::UnknownMember)?.epoch(), Instant::now());
+        let epoch = self.stored(group_id).ok_or(HeartbeatError::UnknownMember)?.epoch();
+        let now = Instant::now();
         let (answer, last_asked) = self.led(|sessions| {
             if heartbeat.step == Step::Join {
                 sessions.open(group_id, member_id, (&member, access.clone()), now);

@@ -61,7 +61,9 @@ pub(crate) async fn run(node: Arc<Node>, latest: Arc<SharedLags>) {
 
 /// Measures the lag of all groups that this broker coordinates.
 pub async fn compute_lags(node: &Node, latest: &SharedLags) {
-    let (started, groups, metadata) = (Instant::now(), coordinated(node), node.metadata.state().borrow().clone());
+    let started = Instant::now();
+    let groups = coordinated(node);
+    let metadata = node.metadata.state().borrow().clone();
     // The committed offsets of a deleted topic will be deleted soon.
     let exists = |partition: &LogIdentity| metadata.topic(partition.topic_id).is_some();
     let mut committed = Committed::new();
@@ -74,7 +76,8 @@ pub async fn compute_lags(node: &Node, latest: &SharedLags) {
             by_leader.entry(leader).or_default().insert(partition, offsets);
         }
     }
-    let (earlier, mut reported) = (std::mem::take(&mut latest.lock().appended_ms), Reported::default());
+    let earlier = std::mem::take(&mut latest.lock().appended_ms);
+    let mut reported = Reported::default();
     let asked = Vec::from_iter(by_leader.iter().map(|(leader, committed)| ask(node, *leader, committed, &earlier)));
     for answer in join_all(asked).await {
         reported.ranges.extend(answer.ranges);
@@ -93,7 +96,8 @@ pub async fn compute_lags(node: &Node, latest: &SharedLags) {
                 // If the lag of one partition is unknown, the total is unknown too.
                 PartitionLag::Unknown => result.is_known = false,
                 PartitionLag::BeyondEnd => {
-                    (result.is_known, result.beyond_end) = (false, result.beyond_end.or(Some(partition)));
+                    result.is_known = false;
+                    result.beyond_end = result.beyond_end.or(Some(partition));
                 }
             }
         }

@@ -68,7 +68,8 @@ impl Subscription {
             [("session_timeout_ms", wanted.session_timeout_ms), ("rebalance_timeout_ms", wanted.rebalance_timeout_ms)]
         {
             if !TIMEOUT_MS.contains(&value) {
-                let (min, max) = (TIMEOUT_MS.start(), TIMEOUT_MS.end());
+                let min = TIMEOUT_MS.start();
+                let max = TIMEOUT_MS.end();
                 let message = format!("{name} is {value}, allowed are {min} to {max}");
                 return Err(v1::Error {
                     code: ErrorCode::InvalidSessionTimeout.number().into(),
@@ -110,7 +111,8 @@ impl Subscription {
 
     /// Waits until the member loses one of its permits.
     fn revoked(&self, access: &Access) -> BoxFuture<'static, Denied> {
-        let (mut group, mut topics) = (self.permit.clone(), self.topics.clone());
+        let mut group = self.permit.clone();
+        let mut topics = self.topics.clone();
         let renew = move |access: &Access| {
             access.renew(&mut group)?;
             topics.iter_mut().try_for_each(|topic| access.renew(topic))

@@ -134,7 +134,8 @@ impl Sessions {
     pub(crate) fn update(&mut self, group_id: &GroupId, member_id: &MemberId, member: &Member) {
         if let Some(session) = self.session(group_id, member_id) {
             let Session { session_timeout, rebalance_timeout, .. } = Session::new(member, session.last_heard);
-            (session.session_timeout, session.rebalance_timeout) = (session_timeout, rebalance_timeout);
+            session.session_timeout = session_timeout;
+            session.rebalance_timeout = rebalance_timeout;
         }
         self.changed.insert(group_id.clone());
     }
@@ -151,7 +152,8 @@ impl Sessions {
     ) -> bool {
         let session = self.session(group_id, member_id).filter(|session| session.stream == stream && !session.is_late);
         session.is_some_and(|session| {
-            (session.last_heard, session.is_busy) = (now, is_busy);
+            session.last_heard = now;
+            session.is_busy = is_busy;
             true
         })
     }
@@ -189,9 +191,11 @@ impl Sessions {
         now: Instant,
     ) -> Option<Answer> {
         let session = self.session(group_id, member_id)?;
-        let (handover, newest) = (session.handover.as_mut()?, session.assignment.borrow().clone());
+        let handover = session.handover.as_mut()?;
+        let newest = session.assignment.borrow().clone();
         let answer = handover.exchange(owned, newest.as_ref());
-        let (stream, reads) = (session.stream, newest.map(|newest| (newest.number, handover.may_read().clone())));
+        let stream = session.stream;
+        let reads = newest.map(|newest| (newest.number, handover.may_read().clone()));
         let is_news = reads != session.reads;
         session.last_heard = now;
         // A pattern matches the topics that the caller may read.
@@ -392,7 +396,8 @@ impl Session {
         if self.reads_nothing {
             return true;
         }
-        let (assignment, reads) = (self.assignment.borrow(), self.reads.as_ref());
+        let assignment = self.assignment.borrow();
+        let reads = self.reads.as_ref();
         assignment.as_ref().zip(reads).is_some_and(|(assignment, (number, reads))| {
             assignment.number == *number && !assignment.partitions.contains(&partition) && !reads.contains(&partition)
         })

@@ -64,7 +64,8 @@ impl Group {
     /// Rebalances until nothing changes. Members in `stubborn` release nothing.
     fn settle(&mut self, stubborn: &[u8]) -> BTreeMap<MemberId, BTreeSet<LogIdentity>> {
         let stubborn: Vec<MemberId> = stubborn.iter().copied().map(member_id).collect();
-        let (mut patterns, mut given_up) = (Patterns::default(), BTreeSet::new());
+        let mut patterns = Patterns::default();
+        let mut given_up = BTreeSet::new();
         for _ in 0..100 {
             let Some(group) = self.state.snapshot(&GroupId::new("g").unwrap()) else { return BTreeMap::new() };
             let plan = plan(&group, &self.metadata, &mut patterns, &given_up, &|_, _| true);

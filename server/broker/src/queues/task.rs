@@ -177,7 +177,8 @@ impl QueueTask {
     async fn run(mut self, mut commands: mpsc::Receiver<Command>, outdated: Arc<Notify>) {
         let mut reconciled = self.node.reconciled.subscribe();
         let mut jumps = self.node.clock().jumps();
-        let (mut timer, mut is_armed) = (std::pin::pin!(sleep_until(Instant::now())), false);
+        let mut timer = std::pin::pin!(sleep_until(Instant::now()));
+        let mut is_armed = false;
         self.refresh();
         loop {
             // Move an armed timer only to an earlier time. Waking up too early is harmless, and cheaper than resetting
@@ -240,7 +241,8 @@ impl QueueTask {
                 let is_abandoned = self.members.is_empty() && self.last_member.elapsed() >= ABANDONED_AFTER;
                 // A suspended queue has unread records because it cannot write dead letters.
                 let is_abandoned = is_abandoned && owner::may_write(&self.node, &self.queue.name);
-                let (is_full, high_watermark) = (led.share.records_free() == 0, led.high_watermark());
+                let is_full = led.share.records_free() == 0;
+                let high_watermark = led.high_watermark();
                 led.follow_log_start();
                 let demands = CleanUp { is_abandoned, is_full, high_watermark, ..demands };
                 led.dispatcher.clean_up(demands, self.node.clock().running().as_ref());
@@ -350,7 +352,8 @@ impl QueueTask {
     /// Runs an operation for the current dispatcher of a partition. Cancels it if the dispatcher is discarded.
     fn start(&mut self, number: PartitionId, operation: impl Future<Output = Option<Done>> + Send + 'static) {
         let Some(led) = self.led.get(&number) else { return };
-        let (generation, mut alive) = (led.generation, led.alive.subscribe());
+        let generation = led.generation;
+        let mut alive = led.alive.subscribe();
         let run = async move {
             tokio::select! {
                 biased;
@@ -468,7 +471,8 @@ impl QueueTask {
     }
 
     fn take_over(&mut self, number: PartitionId, open: &OpenPartition, epoch: LeaderEpoch) {
-        let (queue, last_stable_offset) = (self.queue.number, open.group.last_stable_offset());
+        let queue = self.queue.number;
+        let last_stable_offset = open.group.last_stable_offset();
         let state = open.group.look_at_queues(|queues| queues.get(queue).cloned());
         let delivered_end = *last_stable_offset.borrow();
         // A queue without state begins at its configured start offset. Cap that at the end, because a
@@ -598,8 +602,9 @@ impl QueueTask {
         if !unloaded.is_empty() {
             return self.read_in_pool(number, move |reader| reader.read_each(&unloaded).map(Done::Reloaded));
         }
-        let (position, end, wanted) =
-            (led.dispatcher.records().position(), led.end(), led.dispatcher.wanted(!self.members.is_empty()));
+        let position = led.dispatcher.records().position();
+        let end = led.end();
+        let wanted = led.dispatcher.wanted(!self.members.is_empty());
         let count = wanted.min(free);
         led.dispatcher.note_reading(count > 0, position < end);
         if free == 0 && position < end {
@@ -752,7 +757,9 @@ impl QueueTask {
                     if delivery_count == 1 && !state.order.is_reset() {
                         observe_wait(&self.node.plane.metrics, &record, now);
                     }
-                    let (partition, lock_id, bytes) = (number.get(), state.lock_id, record.bytes);
+                    let partition = number.get();
+                    let lock_id = state.lock_id;
+                    let bytes = record.bytes;
                     let is_suspect =
                         goes_alone || led.dispatcher.records().is_isolated(Offset::new(record.content.offset));
                     let record = Some(record.content);
@@ -935,7 +942,8 @@ impl QueueTask {
 
     fn settle_item(&mut self, message: MessageNumber, item: &v1::Settlement, now: Now) {
         let Some(unanswered) = self.answers.get_mut(message) else { return };
-        let (partition, records) = (item.partition, deliveries(item.offset, item.count, item.lock_id));
+        let partition = item.partition;
+        let records = deliveries(item.offset, item.count, item.lock_id);
         let led = self
             .led
             .get_mut(&PartitionId::new(partition))
@@ -1021,7 +1029,8 @@ impl QueueTask {
     fn commit(&mut self, number: PartitionId, now: Now) {
         let Some(led) = self.led.get_mut(&number) else { return };
         let Some(change) = led.dispatcher.next_change(now).map(Box::new) else { return };
-        let (group, epoch) = (Arc::clone(&led.group), led.epoch);
+        let group = Arc::clone(&led.group);
+        let epoch = led.epoch;
         self.start(number, async move {
             let outcome = group.change_queue(&change, epoch).await;
             Some(Done::Committed(change, outcome))
@@ -1099,7 +1108,8 @@ impl QueueTask {
             return;
         }
         led.activity.is_copying = true;
-        let (node, reader) = (Arc::clone(&self.node), led.reader.clone());
+        let node = Arc::clone(&self.node);
+        let reader = led.reader.clone();
         self.start(number, async move {
             if !owner::may_write(&node, &reader.queue) {
                 sleep(RETRY).await;
@@ -1131,7 +1141,8 @@ impl QueueTask {
         let mut report = Report { counters: self.counters.clone(), should_deliver, ..Report::default() };
         report.are_members_laden = self.members.are_laden();
         let members = self.members.holders().map(|holder| {
-            let (member_id, client_id) = (holder.member_id.to_string(), holder.client_id.clone());
+            let member_id = holder.member_id.to_string();
+            let client_id = holder.client_id.clone();
             (holder.member_id.clone(), v1::QueueMember { member_id, client_id, ..v1::QueueMember::default() })
         });
         let mut members: BTreeMap<_, _> = members.collect();
@@ -1141,11 +1152,13 @@ impl QueueTask {
             let mut counts = v1::QueuePartition { partition: number.get(), ..led.dispatcher.describe(led.end()) };
             counts.is_full |= counts.unread > 0 && led.share.records_free() == 0;
             let held_back = led.high_watermark().get().saturating_sub(counts.end_offset);
-            (counts.unread, counts.undelivered) = (counts.unread + held_back, counts.undelivered + held_back);
+            counts.unread += held_back;
+            counts.undelivered += held_back;
             ends.push((*number, counts.end_offset, counts.end_offset + held_back));
             for (member_id, since_ms) in led.dispatcher.status().leases() {
                 let Some(member) = members.get_mut(member_id) else { continue };
-                (member.acquired, member.held_ms) = (member.acquired + 1, member.held_ms.max(now.ms_since(since_ms)));
+                member.acquired += 1;
+                member.held_ms = member.held_ms.max(now.ms_since(since_ms));
             }
             let mut find = |rule, problem: &str| {
                 let message = format!("queue {}, partition {number}: {problem}", self.queue.name);
@@ -1197,8 +1210,8 @@ impl QueueTask {
         for (number, stable, stored) in reported {
             let Some(led) = self.led.get_mut(&number).filter(|led| !led.activity.is_watching_end) else { continue };
             led.activity.is_watching_end = true;
-            let (mut last_stable_offset, mut high_watermark) =
-                (led.last_stable_offset.clone(), led.group.high_watermark());
+            let mut last_stable_offset = led.last_stable_offset.clone();
+            let mut high_watermark = led.group.high_watermark();
             self.start(number, async move {
                 tokio::select! {
                     risen = last_stable_offset.wait_for(|end| end.get() > stable) => risen.is_ok().then_some(Done::Grown),

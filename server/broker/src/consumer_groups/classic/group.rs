@@ -105,8 +105,8 @@ impl Member {
 /// Requests of members.
 impl ClassicGroup {
     pub fn join(&mut self, join: Join, now: Instant) -> Result<Answer<Joined>, Refusal> {
-        let (is_known, before) =
-            (self.members.contains_key(&join.member_id), self.instance(join.member.instance_id.as_ref()));
+        let is_known = self.members.contains_key(&join.member_id);
+        let before = self.instance(join.member.instance_id.as_ref());
         self.check_protocols(&join, before.as_ref())?;
         if !join.is_new && before.as_ref().is_some_and(|before| *before != join.member_id) {
             return Err(Refusal::Fenced);
@@ -135,8 +135,8 @@ impl ClassicGroup {
             } else {
                 joined.protocols == before.protocols
             };
-            (joined.stored.subscription, joined.stored.assignment) =
-                (before.stored.subscription, before.stored.assignment);
+            joined.stored.subscription = before.stored.subscription;
+            joined.stored.assignment = before.stored.assignment;
         }
         self.members.insert(member_id.clone(), joined);
         self.protocol_type = protocol_type;
@@ -326,7 +326,8 @@ impl ClassicGroup {
             (_, Phase::Empty | Phase::Preparing) => {}
             (_, Phase::Completing) if !self.is_assigned => {}
             (Ok(()), _) => {
-                (self.phase, self.deadline) = (Phase::Stable, None);
+                self.phase = Phase::Stable;
+                self.deadline = None;
                 self.answer_syncs(now);
                 self.answer_joins(now);
             }
@@ -386,7 +387,9 @@ impl ClassicGroup {
         }
         self.leader.take_if(|leader| !self.members.contains_key(leader));
         if self.members.is_empty() {
-            (self.phase, self.deadline, self.gathering) = (Phase::Empty, None, None);
+            self.phase = Phase::Empty;
+            self.deadline = None;
+            self.gathering = None;
             self.write();
         } else {
             self.prepare(now);
@@ -400,7 +403,8 @@ impl ClassicGroup {
     /// Begins a rebalance, unless one is being prepared.
     fn prepare(&mut self, now: Instant) {
         if self.phase != Phase::Preparing {
-            (self.phase, self.deadline) = (Phase::Preparing, Some(now + self.rebalance_timeout()));
+            self.phase = Phase::Preparing;
+            self.deadline = Some(now + self.rebalance_timeout());
             for member in self.members.values_mut().filter(|member| member.sync.is_some()) {
                 member.heard_at = now;
                 answer(&mut member.sync, Err(Refusal::Rebalancing));
@@ -432,8 +436,11 @@ impl ClassicGroup {
         }
         // Kafka's generations are positive `i32`s.
         self.generation = self.generation % i32::MAX.unsigned_abs() + 1;
-        (self.phase, self.deadline) = (Phase::Completing, Some(now + self.rebalance_timeout()));
-        (self.leader, self.gathering, self.is_assigned) = (Some(leader), None, false);
+        self.phase = Phase::Completing;
+        self.deadline = Some(now + self.rebalance_timeout());
+        self.leader = Some(leader);
+        self.gathering = None;
+        self.is_assigned = false;
         self.answer_joins(now);
     }
 
@@ -445,11 +452,13 @@ impl ClassicGroup {
 
     fn answer_join(&mut self, member_id: &MemberId, now: Instant) {
         let is_leader = self.leader.as_ref() == Some(member_id);
-        let (leader, mut members) = (self.leader.as_ref().map_or_default(MemberId::to_string), Vec::new());
+        let leader = self.leader.as_ref().map_or_default(MemberId::to_string);
+        let mut members = Vec::new();
         if is_leader {
             members.extend(self.members.iter().map(|(member_id, member)| (member_id.clone(), member.stored.clone())));
         }
-        let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
+        let protocol_type = self.protocol_type.clone();
+        let protocol = self.protocol.clone();
         let skips_assignment = is_leader && self.phase != Phase::Completing;
         let joined = Joined { generation: self.generation, protocol_type, protocol, leader, members, skips_assignment };
         if let Some(member) = self.members.get_mut(member_id) {
@@ -460,7 +469,8 @@ impl ClassicGroup {
 
     fn answer_syncs(&mut self, now: Instant) {
         for member in self.members.values_mut().filter(|member| member.sync.is_some()) {
-            let (protocol_type, protocol) = (self.protocol_type.clone(), self.protocol.clone());
+            let protocol_type = self.protocol_type.clone();
+            let protocol = self.protocol.clone();
             member.heard_at = now;
             answer(
                 &mut member.sync,

@@ -104,15 +104,19 @@ impl Client {
     }
 
     fn next(&mut self, coordinator: &mut Coordinator) -> Result<Option<Step>, Refusal> {
-        let (Coordinator { group, stored, now, ids, leaders, .. }, claim) = (coordinator, self.claim());
+        let Coordinator { group, stored, now, ids, leaders, .. } = coordinator;
+        let claim = self.claim();
         Ok(match &mut self.step {
             Step::Outside => {
                 *ids += 1;
                 let member_id = self.member_id.get_or_insert(MemberId::new(format!("m{ids}")).unwrap()).clone();
-                let (instance_id, session_timeout_ms, rebalance_timeout_ms) = (claim.instance_id, 3000, 5000);
+                let instance_id = claim.instance_id;
+                let session_timeout_ms = 3000;
+                let rebalance_timeout_ms = 5000;
                 let member =
                     ClassicMember { instance_id, session_timeout_ms, rebalance_timeout_ms, ..Default::default() };
-                let (protocol_type, protocols) = ("consumer".to_owned(), vec![("range".to_owned(), Bytes::new())]);
+                let protocol_type = "consumer".to_owned();
+                let protocols = vec![("range".to_owned(), Bytes::new())];
                 let is_new = claim.member_id.is_none();
                 Some(Step::Joining(
                     group.join(Join { member_id, is_new, can_repeat: true, member, protocol_type, protocols }, *now)?,
@@ -156,8 +160,9 @@ fn clients() -> [Client; 4] {
 #[test]
 fn members_agree_on_each_generation_and_the_group_becomes_stable() {
     for seed in 0..300 {
-        let (mut random, mut coordinator, mut clients) =
-            (fastrand::Rng::with_seed(seed), Coordinator::new(), clients());
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut coordinator = Coordinator::new();
+        let mut clients = clients();
         for _ in 0..1500 {
             let client = &mut clients[random.usize(..4)];
             match random.u32(..400) {
@@ -182,7 +187,8 @@ fn members_agree_on_each_generation_and_the_group_becomes_stable() {
 
 #[test]
 fn no_member_gets_its_assignment_before_it_is_stored() {
-    let (mut coordinator, mut client) = (Coordinator::new(), Client::default());
+    let mut coordinator = Coordinator::new();
+    let mut client = Client::default();
     while coordinator.stored.is_none() {
         assert!(!matches!(client.step, Step::Reading));
         coordinator.tick(Ok(()));
@@ -193,7 +199,8 @@ fn no_member_gets_its_assignment_before_it_is_stored() {
 
 #[test]
 fn neither_a_new_coordinator_nor_a_restart_of_static_members_causes_a_rebalance() {
-    let (mut coordinator, mut clients) = (Coordinator::new(), clients());
+    let mut coordinator = Coordinator::new();
+    let mut clients = clients();
     let clients = &mut clients[2..];
     coordinator.settle(clients);
     coordinator.fail_over();

@@ -41,7 +41,8 @@ pub(super) enum Copied {
 
 impl Copied {
     pub(super) fn apply(self, led: &mut LedPartition) {
-        (led.activity.is_copying, led.activity.copy_error) = (false, None);
+        led.activity.is_copying = false;
+        led.activity.copy_error = None;
         match self {
             Self::Writer(writer) => led.dispatcher.set_writer(writer),
             Self::Below(end) => led.dispatcher.settle_dead_letters(end),
@@ -111,7 +112,8 @@ async fn letters(
     for (dead, (offset, record)) in dead.iter().zip(records) {
         let failures = history.failures(offset, dead.last_failure).await?;
         let listed = failures.iter().rev().map(|(time_ms, failure)| {
-            let (member, reason) = (failure.member.as_deref(), failure.reason.as_deref());
+            let member = failure.member.as_deref();
+            let reason = failure.reason.as_deref();
             serde_json::json!({
                 "time_ms": time_ms,
                 "member": member,
@@ -195,7 +197,8 @@ impl Letter {
         let sequence = u32::try_from(number % (u64::from(Sequence::MAX.get()) + 1)).unwrap_or(0);
         let stamp = ProducerStamp { id, epoch: ProducerEpoch::new(0), base_sequence: Some(Sequence::new(sequence)) };
         let mut builder = BatchBuilder::new(Compression::None).producer(stamp);
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         builder
             .push(&NewRecord { timestamp: record.timestamp_ms, key, value, headers: &headers })
             .map_err(unavailable)?;

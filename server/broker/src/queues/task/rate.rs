@@ -53,7 +53,8 @@ mod tests {
         for rate in [0.5, 50.0, 20_000.0] {
             let mut limit = RateLimit::new(Instant::now());
             let start = Instant::now() + Duration::from_secs(3600);
-            let (mut now, mut count) = (start, 0.0_f64);
+            let mut now = start;
+            let mut count = 0.0_f64;
             while now < start + Duration::from_secs(10) {
                 limit.fill(Some(rate), now);
                 while limit.allows() {

@@ -37,15 +37,18 @@ enum Change {
 
 /// Starts and stops tasks as queues are created and deleted, until the node stops.
 pub(crate) async fn run(node: Arc<Node>, queues: Arc<QueueTasks>) {
-    let (mut metadata, mut stopping) = (node.metadata.state(), node.stopping.subscribe());
-    let (mut tasks, mut known) = (BTreeMap::<GroupId, Running>::new(), Known::default());
+    let mut metadata = node.metadata.state();
+    let mut stopping = node.stopping.subscribe();
+    let mut tasks = BTreeMap::<GroupId, Running>::new();
+    let mut known = Known::default();
     let mut monitor = std::pin::pin!(monitor::run(&node, &queues));
     loop {
         let now = metadata.borrow_and_update().clone();
         for change in known.follow(&now) {
             match change {
                 Change::Start(queue) => {
-                    let ((commands, receiver), name) = (mpsc::channel(COMMANDS_MAX), queue.name.clone());
+                    let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
+                    let name = queue.name.clone();
                     queues.running.send_modify(|running| drop(running.insert(name.clone(), commands)));
                     let outdated = Arc::new(Notify::new());
                     let run = QueueTask::new(Arc::clone(&node), Arc::clone(&queues), queue)
@@ -120,7 +123,8 @@ mod tests {
             boot_id: BootId::new([3; 16]),
             cluster_version_max: ClusterVersion::NEWEST,
         };
-        let (cluster_id, cluster_version) = (ClusterId::new([1; 16]), ClusterVersion::NEWEST);
+        let cluster_id = ClusterId::new([1; 16]);
+        let cluster_version = ClusterVersion::NEWEST;
         [MetadataCommand::FormatCluster { cluster_id, cluster_version }, MetadataCommand::RegisterBroker(broker)]
     }
 
@@ -136,7 +140,8 @@ mod tests {
     }
 
     fn put(name: &str, topic: u8, lock: &str) -> MetadataCommand {
-        let (name, topic_id) = (GroupId::new(name).unwrap(), TopicId::new([topic; 16]));
+        let name = GroupId::new(name).unwrap();
+        let topic_id = TopicId::new([topic; 16]);
         let configs = vec![canonical_queue_config("lock_ms", Some(lock.to_owned()))];
         MetadataCommand::PutQueue(PutQueue {
             name,
@@ -150,7 +155,8 @@ mod tests {
 
     #[test]
     fn a_change_of_the_metadata_wakes_only_the_queues_that_it_concerns() {
-        let (mut state, mut known) = (MetadataState::new(), Known::default());
+        let mut state = MetadataState::new();
+        let mut known = Known::default();
         let mut apply = |state: &mut MetadataState, commands: &[MetadataCommand]| {
             for command in commands {
                 state.apply(RaftIndex::new(state.metadata_version().get() + 1), command).unwrap();
