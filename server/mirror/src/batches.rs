@@ -14,25 +14,26 @@ use tidelog_kafka::codec::fetch::PartitionData;
 use tidelog_proto::batch::{self, BatchError, DecodeLimits, RecordBatch, Retained, retain_records};
 use tidelog_proto::ids::{LeaderEpoch, Offset};
 
-/// The source may have taken batches that compress better than those of Tidelog's producers may.
+/// Has no limit for the compression ratio, because the source may have accepted batches that exceed Tidelog's.
 pub(crate) const DECODE_LIMITS: DecodeLimits = DecodeLimits { ratio_max: u32::MAX, ..DecodeLimits::DEFAULT };
 
-/// The longest run of offsets without records. Every 2^32 of them take a segment.
+/// The longest run of offsets without records. It is bounded because the copy needs a segment for every 2^32 of them.
 const GAP_MAX: u64 = 1 << 42;
 
-/// What a fetch has returned from some position on.
+/// The committed records in the response to a fetch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Committed {
     /// The batches with committed records, without their producers.
     pub(crate) batches: Vec<RecordBatch>,
-    /// The offset after all that the response has passed.
+    /// The offset at which the next fetch starts. It also lies beyond aborted batches and transaction markers.
     pub(crate) next_offset: Offset,
-    /// Whether compaction may have removed records there.
+    /// Whether the response skips offsets, so that compaction may have removed records.
     pub(crate) has_holes: bool,
     /// The highest leader epoch of the source's batches.
     pub(crate) leader_epoch: u32,
 }
 
+/// A batch of the source that the copy cannot take.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Uncopyable {
     #[error("the source's batch at offset {0} has format {1}, but a mirror needs format 2 of Kafka 0.11")]
@@ -58,16 +59,20 @@ impl Committed {
         }
     }
 
+    /// Adds the committed batches. As in Kafka's consumer, a producer's batches count as aborted from the first offset
+    /// that the response lists for it up to its abort marker.
     fn add_all(&mut self, response: &PartitionData) -> Result<(), Uncopyable> {
         let mut aborted: Vec<_> = response.aborted_transactions.iter().flatten().collect();
         aborted.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
         let mut aborting = BTreeSet::new();
         let mut rest = response.records.0.first().cloned().unwrap_or_default();
+
         while let Some(batch) = take_batch(&mut rest, self.next_offset)? {
             let header = batch.header();
             let base_offset = header.base_offset();
             let next_offset = header.next_offset();
             let damaged = |error| Uncopyable::Damaged(base_offset, error);
+
             while let Some(begun) = aborted.pop_if(|it| it.first_offset <= header.last_offset().get().cast_signed()) {
                 aborting.insert(begun.producer_id.cast_unsigned());
             }
@@ -78,6 +83,7 @@ impl Committed {
             if next_offset <= self.next_offset {
                 continue;
             }
+
             self.leader_epoch = self.leader_epoch.max(header.leader_epoch().map_or(0, LeaderEpoch::get));
             self.has_holes |= base_offset > self.next_offset || header.record_count() <= header.last_offset_delta();
             let is_aborted = header.is_transactional() && producer.is_some_and(|id| aborting.contains(&id));
@@ -107,6 +113,7 @@ impl Committed {
     }
 }
 
+/// Appends gaps for the offsets `from..to`.
 fn fill(dense: &mut Vec<RecordBatch>, mut from: Offset, to: Offset) -> Result<(), Uncopyable> {
     if to.get().checked_sub(from.get()).ok_or(Uncopyable::Overlap(to))? > GAP_MAX {
         return Err(Uncopyable::LongGap(to));

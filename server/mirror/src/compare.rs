@@ -14,8 +14,10 @@ use crate::batches::{Committed, DECODE_LIMITS};
 pub(crate) struct Comparison {
     /// The offset up to which the two sides were compared.
     pub(crate) next_offset: Offset,
+    /// The number of records that both sides have, with the same content.
     pub(crate) equal: u64,
-    /// The records of a compacted topic that only one side has. Each side compacts in its own time.
+    /// The number of records that only one side has in a compacted topic. They are no difference, because each side
+    /// compacts in its own time.
     pub(crate) compacted: u64,
     /// The first difference.
     pub(crate) difference: Option<(Offset, &'static str)>,
@@ -32,7 +34,8 @@ pub(crate) enum CompareError {
     ShuttingDown,
 }
 
-/// Compares as much of `offsets` as a fetch at their start has returned.
+/// Compares `theirs`, the source's response to a fetch at the start of `offsets`, with the copy. It may cover only a
+/// part of `offsets`; `next_offset` says where to continue.
 pub(crate) async fn with_copy(
     node: &Node,
     target: &Target,
@@ -43,7 +46,7 @@ pub(crate) async fn with_copy(
     let end = offsets.end.min(theirs.next_offset);
     let mut ours = Vec::new();
     let mut reached = offsets.start;
-    // The source may have compacted far more than the copy, so the size of its response bounds nothing here.
+    // The number of reads is bounded, because a small response of a compacted source can span a large part of the copy.
     for _ in 0..4 {
         if reached < end {
             let read = target.read(node, reached..end).await?;
@@ -51,6 +54,7 @@ pub(crate) async fn with_copy(
             ours.extend(read.batches);
         }
     }
+
     let compared = node.plane.blocking.run(move || compare(ours, theirs.batches, offsets.start..reached, is_compacted));
     let compared = compared.await.ok_or(CompareError::ShuttingDown)?;
     compared.map_err(|error| CompareError::Undecodable { end: reached, error })

@@ -1,8 +1,12 @@
-//! Copies the records of the partitions that this broker leads. It assigns each to the `link` to its leader at the
-//! source, where `partition` decides what to fetch and to append.
+//! Copies the records of the partitions that this broker leads.
 //!
-//! A leader copies only after it has brought its metadata up to date in its own epoch. So it knows of any promotion for
-//! which an earlier leader has ended the copy, and never copies behind the record of a producer.
+//! - `link`: one task for each broker of the source, with all partitions that are fetched from that broker
+//! - `partition`: decides what to fetch and to append for one partition
+//! - `writer`: commits its batches
+//! - `error`: why it fails, and whether a retry can help
+//!
+//! A new leader brings its metadata up to date before it copies. Otherwise it could miss a promotion that an earlier
+//! leader has finished, and append the source's records after those of a producer.
 
 mod error;
 mod link;
@@ -28,18 +32,21 @@ use crate::run::{ROUND_INTERVAL, Run, TopicCopy};
 use crate::source::error::{SourceError, UNKNOWN_TOPIC};
 use crate::source::layout::Layout;
 
-/// How often the copier looks for changes of leaders here.
+/// How often the copier checks which partitions this broker leads.
 const TICK: Duration = Duration::from_millis(250);
 
-/// The source counts as keeping its tombstones for at least this long. Otherwise any change of leader could stop a copy.
+/// The source counts as keeping its tombstones for at least this long. Otherwise any change of leader could stop a
+/// copy.
 const TOMBSTONES_KEPT_MIN: Duration = Duration::from_secs(60);
 
-/// A layout of the source, and the metadata whose topics it describes.
+/// The result of the last request for the source's layout.
 struct Found {
+    /// This cluster's metadata at the time of the request. The layout says nothing about topics that were added since.
     asked_for: MetadataState,
     layout: Result<Layout, SourceError>,
 }
 
+/// The handle of a link's task, which is aborted when this is dropped.
 struct Link {
     assignments: watch::Sender<Vec<Assignment>>,
     _task: JoinSet<()>,
@@ -50,6 +57,7 @@ pub(crate) async fn run(run: Arc<Run>) {
     tokio::join!(find_leaders(&run, sender), assign(&run, found));
 }
 
+/// Reads the source's layout in each round, and sooner when a link has found it outdated.
 async fn find_leaders(run: &Run, found: watch::Sender<Option<Found>>) {
     let mut source = run.source();
     let mut pause = TICK;
@@ -59,21 +67,25 @@ async fn find_leaders(run: &Run, found: watch::Sender<Option<Found>>) {
             run.topics_in(&state, MirrorPhase::Copying).iter().map(|it| it.topic.name.clone()).collect();
         let layout = source.layout(Some(&names)).await;
         found.send_replace(Some(Found { asked_for: state, layout }));
+
         sleep(pause).await;
         let is_troubled = timeout(ROUND_INTERVAL, run.layout_is_outdated.notified()).await.is_ok();
         pause = if is_troubled { (pause + TICK).min(ROUND_INTERVAL / 2) } else { TICK };
+        // The layout keeps being wrong, so the broker that answers may be cut off from its cluster. Ask another one.
         if pause == ROUND_INTERVAL / 2 {
             source.hang_up();
         }
     }
 }
 
+/// Keeps one link running for each broker of the source that leads a partition which this broker copies.
 async fn assign(run: &Arc<Run>, mut found: watch::Receiver<Option<Found>>) {
     let mut links = BTreeMap::<String, Link>::new();
     let mut confirmed = BTreeMap::new();
     loop {
         confirm_leaderships(run, &mut confirmed).await;
         let plan = found.borrow_and_update().as_ref().map_or_default(|found| plan(run, &confirmed, found));
+
         links.retain(|address, _| plan.contains_key(address));
         for (address, assignments) in plan {
             let link = links.entry(address.clone()).or_insert_with(|| {
@@ -89,13 +101,15 @@ async fn assign(run: &Arc<Run>, mut found: watch::Receiver<Option<Found>>) {
     }
 }
 
-/// Updates the partitions that this broker leads, and has led since before its metadata was last known to be current.
+/// Updates `confirmed`, the partitions that this broker may copy. It adds a newly led partition only after the metadata
+/// has caught up.
 async fn confirm_leaderships(run: &Run, confirmed: &mut BTreeMap<LogIdentity, Target>) {
     let state = run.changes.state();
     let mut led = BTreeMap::new();
     for copy in run.topics_in(&state, MirrorPhase::Copying) {
         led.extend(copy.topic.partitions().filter_map(|(log, _)| Some((log, Target::find(run.node(), log)?))));
     }
+
     let is_promoted =
         |log: &LogIdentity| state.mirrors().topic(log.topic_id).is_some_and(|it| it.phase != MirrorPhase::Copying);
     run.progress.partitions.lock().retain(|log, _| led.contains_key(log) || is_promoted(log));
@@ -103,6 +117,7 @@ async fn confirm_leaderships(run: &Run, confirmed: &mut BTreeMap<LogIdentity, Ta
     if confirmed.len() == led.len() {
         return;
     }
+
     match run.changes.catch_up().await {
         Ok(()) => *confirmed = led,
         Err(error) => {
@@ -114,7 +129,7 @@ async fn confirm_leaderships(run: &Run, confirmed: &mut BTreeMap<LogIdentity, Ta
     }
 }
 
-/// Returns the partitions for each leader of the source, and notes why the others are not copied.
+/// Returns the partitions to copy, by the address of their leader at the source. Notes a problem for each other one.
 fn plan(run: &Run, led: &BTreeMap<LogIdentity, Target>, found: &Found) -> BTreeMap<String, Vec<Assignment>> {
     let state = run.changes.state();
     let mut plan = BTreeMap::<_, Vec<_>>::new();
@@ -123,6 +138,7 @@ fn plan(run: &Run, led: &BTreeMap<LogIdentity, Target>, found: &Found) -> BTreeM
         let authorized = authorized.map_err(CopyError::Suspended);
         let described = found.layout.as_ref().map(|layout| layout.topic_id(&copy.topic.name));
         let is_missing = matches!(described, Ok(Err(SourceError::Refused { code: UNKNOWN_TOPIC, .. })));
+
         for (log, target) in copy.topic.partitions().filter_map(|(log, _)| Some((log, led.get(&log)?))) {
             let is_missing = is_missing && found.asked_for.topic(log.topic_id).is_some();
             let is_orphaned = run.progress.partition(log, |progress| {
@@ -132,6 +148,7 @@ fn plan(run: &Run, led: &BTreeMap<LogIdentity, Target>, found: &Found) -> BTreeM
             if is_orphaned {
                 continue;
             }
+
             if found.asked_for.topic(log.topic_id).and_then(|topic| topic.partition(log.partition)).is_none() {
                 run.layout_is_outdated.notify_one();
             } else if let Err(error) = &authorized {
@@ -159,6 +176,7 @@ fn assignment(
     let TopicCopy { topic, mirrored } = copy;
     let layout = found.layout.as_ref().map_err(SourceError::clone)?;
     layout.check_topic(&topic.name, mirrored.source_id)?;
+
     let tombstones_kept = match mirrored.source_configs.get(TopicConfigKey::DeleteRetentionMs) {
         Some(ConfigValue::Number(ms)) => Duration::from_millis(ms).max(TOMBSTONES_KEPT_MIN),
         _ => Duration::MAX,

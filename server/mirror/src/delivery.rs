@@ -14,7 +14,8 @@ pub(crate) struct Delivery {
     pub(crate) partitions: Vec<PartitionDelivery>,
 }
 
-/// Records below `read_offset` are settled, and all others are new, unless a run has them.
+/// The state of a queue in one partition. By default, records below `read_offset` are settled, and all others are new.
+/// `runs` lists the exceptions.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct PartitionDelivery {
     #[prost(uint64, tag = "1")]
@@ -44,20 +45,20 @@ struct Run {
 /// What a promotion gives a partition of a queue.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Resumption {
-    /// Where the queue reads on.
+    /// The offset at which the queue continues to read.
     pub(crate) read_offset: Offset,
     /// The unsettled records before that, and the settled ones from there on.
     pub(crate) records: Vec<SavedRecord>,
 }
 
 impl Delivery {
-    /// Encodes the state; empty if the first unsettled offsets say it all.
+    /// Encodes the state. Returns no bytes if the first unsettled offsets, which the metadata has, describe it fully.
     pub(crate) fn to_bytes(&self) -> Bytes {
         if self.partitions.iter().all(PartitionDelivery::is_plain) { Bytes::new() } else { self.encode_to_vec().into() }
     }
 
-    /// Returns the state of a partition whose copy ends at `end`. `start` is the first unsettled offset in the metadata,
-    /// which is at least as new as this state.
+    /// Returns the state of a partition whose copy ends at `end`. `start` is the first unsettled offset in the
+    /// metadata, which is at least as new as this state.
     pub(crate) fn resumption(&self, partition: usize, start: Offset, end: Offset) -> Resumption {
         let start = start.min(end);
         // A lower start means that the source has moved the queue back since.
@@ -101,7 +102,7 @@ impl PartitionDelivery {
         Offset::new(self.runs.first().filter(|run| !run.is_settled).map_or(self.read_offset, |run| run.gap))
     }
 
-    /// Checks whether all records from the first unsettled one on are as good as new.
+    /// Checks whether no record after the first unsettled one is settled, and none has an attempt or a backoff.
     fn is_plain(&self) -> bool {
         match self.runs[..] {
             [] => true,

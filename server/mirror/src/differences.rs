@@ -8,10 +8,10 @@ use tidelog_proto::api::v1;
 /// The most differences that a round reports. Losses come first.
 const REPORTED_MAX: usize = 1000;
 
-/// The kind of the difference that also raises an alert.
+/// The kind of the difference for a group that commits in both clusters. It also raises an alert.
 pub(crate) const GROUP_ON_BOTH_SIDES: &str = "group-on-both-sides";
 
-/// The kind of the difference by which a source refuses its standby something. It raises an alert too.
+/// The kind of the difference for a permission that a standby lacks at its source. It also raises an alert.
 pub(crate) const STANDBY_DENIED: &str = "permission";
 
 /// A difference without its topics.
@@ -35,11 +35,12 @@ enum Severity {
 pub(crate) struct Differences(BTreeMap<Difference, BTreeSet<String>>);
 
 impl Difference {
-    /// Returns a difference by which no record or job is missing, skipped or dropped.
+    /// Returns a difference that loses nothing: no record or job will be missing, skipped or dropped.
     pub(crate) fn change(kind: &'static str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { severity: Severity::Change, kind, group: None, message: message.into(), remedy: remedy.into() }
     }
 
+    /// Returns a difference that can lose records or jobs. A promotion can be told to stop at these.
     pub(crate) fn loss(kind: &'static str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { severity: Severity::Loss, ..Self::change(kind, message, remedy) }
     }

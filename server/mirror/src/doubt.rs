@@ -1,7 +1,8 @@
 //! Finds the partitions in which the source may have diverged from the copy.
 //!
-//! A source that has lost records knows nothing of them. So its positions would pass copied records that no client has
-//! processed, its retention could delete them, and a queue that it lacks may be lost instead of deleted.
+//! A source can lose records that are already copied, as when it is restored from an old backup. Its state is then no
+//! guide for the copy. Its offsets could skip copied records that no client has processed, its retention could delete
+//! them, and a queue that it lacks may be lost instead of deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,11 +20,17 @@ use crate::source::layout::Layout;
 use crate::source::records::Bound;
 use crate::status::{self, millis};
 
-/// How long the leaders may take for their next fetch, and how often they are asked meanwhile.
+/// How long to wait for the next fetch of each leader.
 const FETCH_AWAITED: Duration = Duration::from_secs(5);
+
+/// How often the leaders are asked meanwhile.
 const ASK_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Returns those of the `copied` partitions for which nothing that was read from the source before this call counts.
+/// Returns the partitions whose source may have lost records. Callers must ignore the offsets, configs and queues that
+/// they have read for them.
+///
+/// `copied` has the end of each partition to check. Call this after reading from the source: a partition passes only if
+/// the source is at least as long as the copy, and its leader has fetched without a mismatch since the call began.
 pub(crate) async fn doubtful(
     run: &Run,
     source: &mut Source,
@@ -33,6 +40,7 @@ pub(crate) async fn doubtful(
     let began = Instant::now();
     let state = run.changes.state();
     let mut doubtful = shorter_at_source(&state, source, layout, copied).await;
+
     let with_records = copied.iter().filter(|(_, end)| **end > Offset::ZERO).map(|(log, _)| *log);
     let comparable = with_records.filter(|log| !doubtful.contains(log) && !lacks_records(&state, *log)).collect();
     doubtful.extend(not_compared_since(run, &state, began, comparable).await);
@@ -52,7 +60,7 @@ pub(crate) async fn doubtful_topics(
     logs.iter().filter(|log| doubtful.contains(log) || !copied.contains_key(log)).map(|log| log.topic_id).collect()
 }
 
-/// Returns the partitions that are not known to be as long at the source as here.
+/// Returns the partitions that are shorter at the source than here, or whose end at the source is unknown.
 async fn shorter_at_source(
     state: &MetadataState,
     source: &mut Source,
@@ -66,6 +74,7 @@ async fn shorter_at_source(
         let (asked, places): (Vec<_>, Vec<_>) =
             of_topic.iter().filter_map(|it| Some((it, layout.place(&topic.name, it.0.partition).ok()?))).unzip();
         let theirs = source.bounds(&places, Bound::End).await.unwrap_or_default();
+
         shorter.extend(of_topic.iter().map(|(log, _)| **log));
         for ((log, _), _) in asked.into_iter().zip(theirs).filter(|((_, end), theirs)| theirs >= *end) {
             shorter.remove(log);
@@ -80,7 +89,8 @@ fn lacks_records(state: &MetadataState, log: LogIdentity) -> bool {
     stop.is_some_and(|stop| stop.cause != StopCause::Diverged && !stop.is_accepted)
 }
 
-/// Waits until the leaders have got good answers to fetches that they sent after `since`. Returns the other partitions.
+/// Waits until the leader of each partition in `open` has a matching answer to a fetch that it sent after `since`.
+/// Returns the partitions for which that has not happened in time.
 async fn not_compared_since(
     run: &Run,
     state: &MetadataState,
@@ -96,6 +106,7 @@ async fn not_compared_since(
         let report = |log: &LogIdentity| -> Option<&v1::MirroredPartition> {
             reports.get(&(state.topic(log.topic_id)?.name.as_str(), log.partition.get())).copied()
         };
+
         open.retain(|log| report(log).and_then(|it| it.compared_ms).is_none_or(|age_ms| age_ms >= age_max_ms));
         is_worth_waiting =
             open.iter().filter_map(report).any(|it| matches!(it.state(), MirrorState::Copying | MirrorState::CaughtUp));

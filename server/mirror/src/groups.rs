@@ -38,7 +38,7 @@ struct Wanted {
     positions: BTreeMap<LogIdentity, Position>,
     /// The other topics in which it has offsets.
     other_topics: BTreeSet<String>,
-    /// The other groups whose names start with this one's.
+    /// The other groups whose names start with this one's. Their state topics must not be taken for this group's.
     namesakes: Vec<GroupId>,
 }
 
@@ -53,6 +53,7 @@ enum GroupError {
     CoordinatorChanging,
 }
 
+/// Copies the groups in rounds, for those partitions of `__coordinator` that this broker leads.
 pub(crate) async fn run(run: Arc<Run>) {
     let mut source = run.source();
     let mut refresh = run.progress.refresh.subscribe();
@@ -67,6 +68,7 @@ pub(crate) async fn run(run: Arc<Run>) {
             sleep(ROUND_INTERVAL / 5).await;
             continue;
         }
+
         let mut problems = Vec::new();
         let copied = match read_all(&run, &mut source, &led, &mut problems).await {
             Ok((wanted, layout)) => {
@@ -88,11 +90,13 @@ pub(crate) async fn run(run: Arc<Run>) {
             progress.round.problems = problems;
             progress.groups = copied.unwrap_or_else(|| std::mem::take(&mut progress.groups));
         }
+
         sleep(ROUND_INTERVAL_MIN).await;
         drop(timeout(ROUND_INTERVAL, refresh.changed()).await);
     }
 }
 
+/// Reads the groups that this broker must copy, and then the source's layout. Adds each unreadable group to `problems`.
 async fn read_all(
     run: &Run,
     source: &mut Source,
@@ -105,6 +109,7 @@ async fn read_all(
     if copies.is_empty() {
         return Ok((all, Layout::default()));
     }
+
     let topics: BTreeMap<_, _> = copies.iter().map(|copy| (copy.topic.name.as_str(), &**copy.topic)).collect();
     let mut listed = BTreeSet::<GroupId>::new();
     for address in source.layout(Some(&[])).await?.brokers.values() {
@@ -117,6 +122,7 @@ async fn read_all(
             }
         }
     }
+
     // Offsets name their topic only, so its ID is checked after they were read.
     let layout = source.layout(None).await?;
     for group in &mut all {
@@ -124,6 +130,7 @@ async fn read_all(
         group.namesakes = later.take_while(|other| other.as_str().starts_with(group.id.as_str())).cloned().collect();
     }
     run.changes.note_source_groups(problems.is_empty().then_some(listed));
+
     let followed: BTreeSet<_> = copies.iter().filter(|copy| copy.follows(&layout)).map(|copy| copy.topic.id).collect();
     all.iter_mut().for_each(|group| group.positions.retain(|log, _| followed.contains(&log.topic_id)));
     all.retain(|group| !group.positions.is_empty());
@@ -143,6 +150,7 @@ async fn read(
     if group.is_share_group || !run.selection.has_group(&group.name) || id.as_ref().is_ok_and(is_elsewhere) {
         return Ok(None);
     }
+
     let mut positions = BTreeMap::new();
     let mut other_topics = BTreeSet::new();
     for position in source.committed(group).await? {
@@ -156,11 +164,13 @@ async fn read(
     if positions.is_empty() {
         return Ok(None);
     }
+
     let id = id?;
     let coordinator = run.changes.coordinator(&id).ok_or(GroupError::CoordinatorChanging)?;
     Ok(Some(Wanted { id, coordinator, has_members: group.has_members, positions, other_topics, namesakes: Vec::new() }))
 }
 
+/// Stores the offsets of the groups, and returns a report for each group that is stored.
 async fn store_all(
     run: &Run,
     source: &mut Source,
@@ -168,6 +178,7 @@ async fn store_all(
     all: &[Wanted],
     problems: &mut Vec<String>,
 ) -> Vec<v1::MirroredGroup> {
+    // Only an offset that has risen can lie beyond the end of the copy.
     let mut risen = BTreeSet::new();
     for wanted in all {
         let stored = wanted.coordinator.stored(&wanted.id);
@@ -175,7 +186,7 @@ async fn store_all(
         risen.extend(wanted.positions.iter().filter(|(log, it)| known(**log) < Some(it.offset)).map(|(log, _)| *log));
     }
     let ends = mirrors::ends(run.node(), risen).await;
-    // After a promotion, these ends may include the records of producers.
+    // After a promotion, these ends may include the records of producers. Catch up, so that `plan` sees the promotion.
     if !ends.is_empty()
         && let Err(reason) = run.changes.catch_up().await
     {
@@ -183,6 +194,7 @@ async fn store_all(
         return Vec::new();
     }
     let doubtful = doubt::doubtful(run, source, layout, &ends).await;
+
     let mut reports = Vec::new();
     for wanted in all {
         let (report, offsets) = plan(run, wanted, &ends, &doubtful, problems);
@@ -210,6 +222,7 @@ fn plan(
         has_members_at_source: wanted.has_members,
         ..Default::default()
     };
+
     let mut offsets = Vec::new();
     for (&log, position) in wanted.positions.iter().filter(|(log, _)| state.mirrors().read_only(log.topic_id).is_some())
     {
@@ -225,6 +238,7 @@ fn plan(
             problems.push(format!("offsets are not copied: the source may lack copied records of {}", position.topic));
             continue;
         }
+
         let known = stored.as_ref().and_then(|group| group.offset(log));
         let end = ends.get(&log).copied().or(known.map(|it| it.offset).filter(|known| *known >= position.offset));
         let Some(end) = end else {
@@ -232,11 +246,12 @@ fn plan(
             problems.push(format!("offsets are not copied: {}/{} has no leader here", position.topic, log.partition));
             continue;
         };
+
         let offset = position.offset.min(end);
         let is_exact = offset == position.offset;
         report.exact += u32::from(is_exact);
         report.lowered += u32::from(!is_exact);
-        // The metadata describes the state at the source's offset.
+        // An application's metadata belongs to the offset that it has committed, so a lowered offset gets none.
         let metadata = if is_exact { position.metadata.clone() } else { String::new() };
         if known
             .is_none_or(|it| it.offset != offset || it.metadata != metadata || it.time_ms < time_ms - RENEW_AFTER_MS)

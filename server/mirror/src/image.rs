@@ -73,11 +73,12 @@ pub(crate) enum Part<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Parts(BTreeMap<String, Bytes>);
 
+/// A writer of the image.
 pub(crate) struct Image {
     home: Arc<Home>,
-    /// Made for the first write, because most mirrors have no image.
+    /// Created at the first write, because most mirrors have no image.
     writer: Option<(OwnClient, OwnProducer)>,
-    /// The checksum of what this writer has stored last, and when.
+    /// For each key, the checksum of the value that this writer has stored last, and when. It saves repeated writes.
     written: BTreeMap<String, ([u8; 32], Instant)>,
 }
 
@@ -150,6 +151,7 @@ impl Image {
         if is_stored || value.is_none() && topic(&state(&self.home)).is_none() {
             return Ok(());
         }
+
         // After a failure, the topic may have either value.
         self.written.remove(&key);
         self.write(&key, value).await?;
@@ -157,7 +159,7 @@ impl Image {
         Ok(())
     }
 
-    /// Lets the next call of [`Image::put`] write an old part again.
+    /// Forgets the writes that are older than `RENEW_AFTER`, so that [`Image::put`] stores those parts again.
     pub(crate) fn forget_old_writes(&mut self) {
         self.written.retain(|_, (_, at)| at.elapsed() < RENEW_AFTER);
     }
@@ -168,6 +170,7 @@ impl Image {
             create_internal(node, name(), &CONFIGS).await.map_err(Box::new)?;
         }
         let topic_id = topic(&state(&self.home)).ok_or(WriteError::NoTopic)?.id;
+
         let (client, producer) = match &mut self.writer {
             Some(writer) => writer,
             empty => {
@@ -177,6 +180,7 @@ impl Image {
             }
         };
         client.learn_topic(&name(), topic_id, 1).await?;
+
         let record = RecordRef::new().key(key).timestamp(node.clock().now_ms());
         let record = value.map_or(record, |value| record.value(value));
         let sent = producer.send(&permit(&self.home)?, &record).ok_or(WriteError::Busy)?;
@@ -186,7 +190,7 @@ impl Image {
 }
 
 impl Parts {
-    /// Reads all that was stored before the call.
+    /// Reads every part that was stored before the call.
     pub(crate) async fn read(home: &Arc<Home>) -> Result<Self, ImageError> {
         let Some(topic) = topic(&state(home)).cloned() else { return Ok(Self::default()) };
         Ok(Self::read_topic(home, &topic).await?)
@@ -203,6 +207,7 @@ impl Parts {
         if end == Offset::ZERO {
             return Ok(Self(parts));
         }
+
         let client = OwnClient::new(home, CALL_TIMEOUT)?;
         let mut reader = client.read_to(&permit(home)?, end).await?;
         while let Some(record) = timeout(CALL_TIMEOUT, reader.next()).await.map_err(|_| ReadError::NoAnswer)? {
@@ -247,9 +252,10 @@ pub(crate) async fn remove_unused(home: Arc<Home>) {
     }
 }
 
-/// Returns the keys that are in use.
+/// Removes the unused parts, and returns the keys that are in use.
 async fn remove_all_unused(home: &Arc<Home>) -> Result<BTreeSet<String>, CleanUpError> {
     let Parts(parts) = Parts::read(home).await?;
+    // Read the metadata after the parts, so that a part which was just written does not seem unused.
     home.node.metadata.read_barrier().await?;
     let used = used_keys(&state(home));
     let mut image = Image::new(home);

@@ -1,4 +1,5 @@
-//! Mirrors: the brokers copy topics, groups and queues from Kafka or another Tidelog, and every record keeps its offset.
+//! Mirrors: the brokers copy topics, groups and queues from Kafka or another Tidelog, and every record keeps its
+//! offset.
 //!
 //! - `source`: the client of the other cluster
 //! - `runner`: starts and stops the work of each mirror, which `run` and `progress` describe
@@ -6,10 +7,11 @@
 //! - `copier`: each leader copies the records of its partitions
 //! - `batches`, `compare`: turn a fetch into a dense log, and compare two logs. Pure
 //! - `groups`: each coordinator copies the offsets of its groups
-//! - `doubt`: finds where the source may have diverged, so that groups and queues do not follow it
+//! - `doubt`: finds where the source may have lost copied records, so that groups and queues do not follow it there
 //! - `differences`: what the survey and the groups find that a promotion will change
 //! - `report`: stores those differences, so that they outlast a restart
-//! - `image`: the internal topic with what a promotion imports; `delivery` is the state of a queue in it. Pure
+//! - `image`: the internal topic with what a promotion imports beside the records
+//! - `delivery`: the state of a queue, as the image stores it. Pure
 //! - `promotion`: ends the copy, and imports the image
 //! - `status`, `monitor`: reports, metrics and alerts
 //! - `calls`: the gRPC service
@@ -55,7 +57,8 @@ use tonic::service::Routes;
 pub use self::monitor::findings;
 pub use self::progress::AllProgress;
 
-/// Runs the mirrors, which call `routes` as the broker's own client. Returns these with the service of the mirrors.
+/// Starts the tasks of all mirrors, which reach this broker as a client through `routes`. Returns the handle of the
+/// tasks, and `routes` with the gRPC service of the mirrors added.
 pub fn start(
     node: &Arc<Node>,
     queues: &Arc<QueueTasks>,

@@ -1,4 +1,4 @@
-//! The metrics and the alerts of this broker's share of each mirror.
+//! The metrics and the alerts of mirrors. Each broker reports the partitions that it leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -40,7 +40,8 @@ pub(crate) struct Gauges {
 struct Share {
     name: Name,
     report: v1::DescribeMirrorResponse,
-    /// The longest time since one of them was level with its source, or else has been led here.
+    /// The longest time for which one of them has been behind its source. A partition that has not caught up under this
+    /// leader counts from the start of the leadership.
     behind: Duration,
 }
 
@@ -54,6 +55,7 @@ impl Share {
             if state.mirrors().standby().is_some_and(|(standby, _)| standby == name) {
                 excuse_amqp_queues(&state, &mut report);
             }
+
             let copies = topics_of(&state, name).filter(|copy| state.mirrors().read_only(copy.topic.id).is_some());
             let behind = copies.flat_map(|copy| copy.topic.partitions()).filter_map(|(log, _)| {
                 let end = Target::find(node, log)?.offsets().end;
@@ -66,6 +68,7 @@ impl Share {
         state.mirrors().all().map(|(name, _)| share(name)).collect()
     }
 
+    /// Counts the offsets that the copies lacked at their last fetch.
     fn lag(&self) -> u64 {
         let lags = self.report.partitions.iter().filter_map(|it| it.source_end_offset?.checked_sub(it.end_offset?));
         lags.fold(0, u64::saturating_add)
@@ -98,6 +101,7 @@ pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
     for share in Share::all(node, mirrors) {
         let name = &share.name;
         let mut add = |rule, text: &str| messages.entry(rule).or_default().push(format!("mirror {name}: {text}"));
+
         for it in &share.report.partitions {
             if it.state() == MirrorState::Orphaned && it.partition == 0 {
                 add(
@@ -110,6 +114,7 @@ pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
                 if it.state() == MirrorState::Stopped { AlertRule::MirrorStopped } else { AlertRule::MirrorWaiting };
             add(rule, &format!("{}/{}: {problem}", it.topic, it.partition));
         }
+
         let left_behind = mirrors.of(name).left_behind.lock().clone();
         for problem in &share.report.problems {
             add(
@@ -121,6 +126,7 @@ pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
                 problem,
             );
         }
+
         for split in share.report.differences.iter().filter(|difference| difference.kind == GROUP_ON_BOTH_SIDES) {
             let group = split.group.as_deref().unwrap_or_default();
             add(AlertRule::MirrorGroupSplit, &format!("group {group}: {}; {}", split.message, split.remedy));
@@ -128,6 +134,7 @@ pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
         for denied in share.report.differences.iter().filter(|difference| difference.kind == STANDBY_DENIED) {
             add(AlertRule::MirrorWaiting, &format!("{}; {}", denied.message, denied.remedy));
         }
+
         if share.behind > BEHIND_MAX {
             let seconds = share.behind.as_secs();
             add(
@@ -136,6 +143,7 @@ pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
             );
         }
     }
+
     let finding = |(rule, messages): (AlertRule, Vec<String>)| {
         let more = if messages.len() > 1 { format!(" (and {} more)", messages.len() - 1) } else { String::new() };
         Finding { rule, group: None, message: format!("{}{more}", messages[0]) }
@@ -152,6 +160,7 @@ impl Collector for Gauges {
                 ConstGauge::new(value(share)).encode(family.encode_family(&[("mirror", share.name.as_str())])?)
             })
         };
+
         gauge("mirror_partitions", "Partitions that this broker copies, by mirror.", |it| {
             it.report.partitions.len() as u64
         })?;

@@ -1,4 +1,4 @@
-//! What the tasks of a mirror on this broker have seen and done. None of it is needed to continue.
+//! What the tasks of a mirror on this broker have seen and done. It is only in memory: a new leader needs none of it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,16 +12,19 @@ use tidelog_proto::security::Name;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A topic counts as deleted once the source has denied it for this long. A restarted broker may not know it at first.
+/// A topic counts as deleted once the source has called it unknown for this long, because a restarted broker may not
+/// know it at first.
 const MISSING_MIN: Duration = Duration::from_secs(10);
 
-/// Begins the problem of a partition that is in doubt.
+/// The first words of the problem of a partition that was shorter at the source. A standby looks for them in the
+/// reports of other brokers.
 pub(crate) const MAY_HAVE_DIVERGED: &str = "the source may have diverged";
 
 /// The progress of each mirror.
 #[derive(Debug, Default)]
 pub struct AllProgress(pub(crate) Mutex<BTreeMap<Name, Arc<Progress>>>);
 
+/// The progress of one mirror. Its tasks write the fields, and calls, metrics and alerts read them.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     pub(crate) partitions: Mutex<BTreeMap<LogIdentity, PartitionProgress>>,
@@ -59,12 +62,16 @@ pub(crate) struct GroupsRound {
 
 #[derive(Clone, Debug)]
 pub(crate) struct PartitionProgress {
+    /// When this broker began to lead the partition.
     pub(crate) led_since: Instant,
+    /// The source's ends in the last good response.
     pub(crate) seen: Option<Sighting>,
-    /// The oldest sighting whose end the copy has not reached.
+    /// The oldest ends of the source that the copy has not reached. Under steady writes, the copy never reaches the
+    /// newest ends, so it is measured against these.
     goal: Option<Sighting>,
+    /// The last time at which the source had no record that the copy lacks now.
     level_at: Option<Instant>,
-    /// Since when the two ends are equal and unchanged.
+    /// Since when the source and the copy have had the same, unchanged end.
     quiet_since: Option<Instant>,
     pub(crate) problem: Option<Problem>,
     /// Whether the source was shorter than the copy, and has not been level with it since.
@@ -77,14 +84,19 @@ pub(crate) struct PartitionProgress {
     pub(crate) final_end: Option<Offset>,
 }
 
-/// The ends of the source's log, some time after `at`.
+/// The ends of the source's log in the response to a fetch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sighting {
+    /// When the fetch was sent. The source has read its ends later, so they cover every record that it had at this
+    /// time.
     pub(crate) at: Instant,
+    /// The last stable offset.
     pub(crate) stable_end: Offset,
+    /// The high watermark.
     pub(crate) end: Offset,
 }
 
+/// The last failure of a partition's copy, as reports show it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Problem {
     pub(crate) text: String,
@@ -100,6 +112,7 @@ impl AllProgress {
 }
 
 impl Progress {
+    /// Reads or changes the progress of a partition, and creates it at the first call.
     pub(crate) fn partition<T>(&self, log: LogIdentity, change: impl FnOnce(&mut PartitionProgress) -> T) -> T {
         let new = || PartitionProgress {
             led_since: Instant::now(),
@@ -133,11 +146,14 @@ impl PartitionProgress {
         self.is_in_doubt = false;
     }
 
+    /// Checks whether the source has deleted the topic. A source that may have lost records may have lost the topic
+    /// too.
     pub(crate) fn is_orphaned(&self) -> bool {
         !self.is_in_doubt && self.missing_since.is_some_and(|since| since.elapsed() >= MISSING_MIN)
     }
 
-    /// Returns the last time of which the copy has all records. An open transaction holds back later ones too.
+    /// Returns the last time up to which the copy has all records of the source. While a transaction is open there,
+    /// that time stands still, because the records after its start cannot be copied.
     pub(crate) fn level_at(&self, copied: Offset) -> Option<Instant> {
         let reached = [self.goal, self.seen].into_iter().flatten().filter(|sighting| sighting.end <= copied);
         reached.map(|sighting| sighting.at).max().or(self.level_at)

@@ -1,5 +1,6 @@
 //! Finishes the promotions that the metadata asks for: each leader ends its copy, and the metadata leader then stores
-//! the ends, imports the image, and opens the topic for producers. So no copy and no producer ever write at the same time.
+//! the ends, imports the image, and opens the topic for producers. So no copy and no producer ever write at the same
+//! time.
 //!
 //! Every step of an import can be repeated, by any leader. What can never be imported becomes an *omission*, because it
 //! must not keep a standby closed when it is needed.
@@ -27,8 +28,10 @@ use crate::status;
 
 const RETRY: Duration = Duration::from_millis(200);
 
-/// How many partitions end their copies at a time, and how long one without a quorum may delay the others.
+/// How many partitions end their copies at a time.
 const AT_ONCE: usize = 64;
+
+/// How long a partition without a quorum may delay the others.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most omissions that an import reports.
@@ -41,6 +44,7 @@ pub(crate) async fn run(run: Arc<Run>) {
         let copies = run.topics_in(&state, MirrorPhase::Promoting);
         let logs: Vec<_> = copies.iter().flat_map(|copy| copy.topic.partitions()).map(|(log, _)| log).collect();
         stream::iter(logs).for_each_concurrent(AT_ONCE, |log| end_copy(&run, log)).await;
+
         let is_due = !copies.is_empty() || is_import_due(&run, &state);
         let finishes = is_due && run.node().metadata.leadership().borrow().is_serving;
         let problems = if finishes {
@@ -49,6 +53,7 @@ pub(crate) async fn run(run: Arc<Run>) {
             Vec::new()
         };
         *run.progress.promotion_problems.lock() = problems;
+
         sleep(RETRY).await;
         if !is_due && metadata.changed().await.is_err() {
             return;
@@ -56,6 +61,7 @@ pub(crate) async fn run(run: Arc<Run>) {
     }
 }
 
+/// Ends the copy of a partition if this broker leads it, and notes its final end. The caller's next round retries.
 async fn end_copy(run: &Run, log: LogIdentity) {
     if let Some(target) = Target::find(run.node(), log)
         && run.progress.partition(log, |progress| progress.final_end != Some(target.offsets().end))
@@ -81,6 +87,7 @@ async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Result<Vec<String>, Prom
     if ended.is_empty() && !is_import_due(run, &run.changes.state()) {
         return Ok(Vec::new());
     }
+
     let parts = Parts::read(&run.home).await?;
     let mut problems = Vec::new();
     for (TopicCopy { topic, .. }, ends) in ended {
@@ -96,6 +103,7 @@ async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Result<Vec<String>, Prom
             Err(reason) => problems.push(format!("topic {} is not promoted yet: {reason}", topic.name)),
         }
     }
+
     let state = run.changes.state();
     if is_import_due(run, &state) {
         problems.extend(import(run, &state, &parts).await.err().map(|error| error.to_string()));
@@ -126,11 +134,13 @@ async fn import(run: &Run, state: &MetadataState, parts: &Parts) -> Result<(), P
         Some(id) => has_bindings = standby::import(run, id, &copies, parts, &mut omissions).await?,
         None => topic_ids.extend(copies.iter().map(|copy| copy.topic.id)),
     }
+
     omissions.extend(of_queues);
     for omission in &omissions {
         tracing::warn!(mirror = %run.changes.name, omission, "promotion cannot import everything");
     }
     omissions.truncate(OMISSIONS_MAX);
+
     tracing::info!(mirror = %run.changes.name, topics = copies.len(), "state imported");
     run.changes.propose(MirrorChange::FinishImport { topic_ids, has_bindings, omissions }).await?;
     Ok(())

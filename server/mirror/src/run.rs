@@ -23,7 +23,7 @@ use crate::selection::Selection;
 use crate::source::Source;
 use crate::source::layout::Layout;
 
-/// The pause between two looks at the source's topics, queues and groups.
+/// The pause between two rounds over the source's topics, queues and groups.
 pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The shortest pause, for a promotion that asks for one round after the other.
@@ -37,9 +37,9 @@ pub(crate) struct Run {
     pub(crate) fetched_bytes: Counter,
     /// Tells the copier to look for the source's leaders again.
     pub(crate) layout_is_outdated: Notify,
-    /// When the fetched bytes are within `rate_bytes` again.
+    /// The earliest time of the next fetch that keeps to `rate_bytes`. All links of the mirror on this broker share it.
     pub(crate) paced_until: Mutex<Instant>,
-    /// The broker stops only once nothing holds this, so it must come after the node.
+    /// A stopping broker waits until nothing holds this. It is the last field, so that it is dropped after the node.
     pub(crate) home: Arc<Home>,
 }
 
@@ -74,14 +74,15 @@ pub(crate) fn coordinator_topic(state: &MetadataState) -> Option<&Arc<Topic>> {
 }
 
 impl TopicCopy<'_> {
-    /// Checks whether an offset of the source's topic stands for the same record here.
+    /// Checks whether the copy still follows the source's topic: that is the same topic, and has not diverged. Only
+    /// then does an offset stand for the same record on both sides.
     pub(crate) fn follows(self, layout: &Layout) -> bool {
         layout.check_topic(&self.topic.name, self.mirrored.source_id).is_ok()
             && self.mirrored.stops.values().all(|stop| stop.cause != StopCause::Diverged)
     }
 
-    /// Checks whether this is a repartition topic of Kafka Streams. It has no retention, and the application deletes the
-    /// records that it has processed, often within seconds.
+    /// Checks whether this is a repartition topic of Kafka Streams. It has no retention, and the application deletes
+    /// the records that it has processed, often within seconds.
     pub(crate) fn is_transient(self) -> bool {
         let name = self.topic.name.as_str().to_ascii_lowercase();
         let is_of_join = name.ends_with("-topic")

@@ -44,6 +44,7 @@ pub(crate) async fn run(
     }
 }
 
+/// Starts the tasks of a mirror. Dropping the result aborts them.
 fn start(
     home: &Arc<Home>,
     all: &AllProgress,
@@ -58,6 +59,7 @@ fn start(
     *progress.survey.lock() = Round::default();
     *progress.groups.lock() = GroupsRound::default();
     progress.busy_queues.lock().clear();
+
     let selection = match Selection::of(&mirror.definition) {
         Ok(selection) => selection,
         Err(error) => {
@@ -75,6 +77,7 @@ fn start(
         paced_until: Mutex::new(Instant::now()),
         home: Arc::clone(home),
     });
+
     let supervisor = node.supervisor();
     tasks.spawn(supervisor.watch(promotion::run(Arc::clone(&run))));
     // In a pause and after the promotion, the survey only looks for records that were left behind.

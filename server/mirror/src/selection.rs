@@ -44,7 +44,7 @@ impl Selection {
         !name.is_empty() && self.groups.is_match(name)
     }
 
-    /// A queue of dead letters goes with its queue.
+    /// Checks whether a queue is selected. A queue of dead letters is selected together with its queue.
     pub(crate) fn has_queue(&self, name: &str) -> bool {
         self.has_group(name.strip_suffix(DLQ_SUFFIX).unwrap_or(name))
     }
@@ -54,11 +54,12 @@ fn compile(what: &'static str, pattern: &str) -> Result<Regex, PatternError> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(PatternError::TooLong { what });
     }
+
     // MirrorMaker separates patterns by commas. Within braces, a comma is part of a repetition.
     let alternatives = || pattern.split(',').map(str::trim).collect::<Vec<_>>().join("|");
     let pattern = if pattern.contains('{') { pattern.to_owned() } else { alternatives() };
     let build = |text: &str| RegexBuilder::new(text).size_limit(4 * 1024 * 1024).build();
-    // The added brackets could balance those of an invalid pattern.
+    // Compile the pattern alone first, because the added brackets could balance those of an invalid one.
     build(&pattern)
         .and_then(|_| build(&format!("^(?:{pattern})$")))
         .map_err(|error| PatternError::Invalid { what, error })

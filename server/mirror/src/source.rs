@@ -33,7 +33,8 @@ const ITEMS_MAX: usize = 500;
 /// The head start of each address before the next one is tried too.
 const STAGGER: Duration = Duration::from_millis(300);
 
-/// For this time, calls to a broker repeat its last failure, so that a round does not wait for it once for each topic.
+/// For this time, calls to a broker return its last failure at once. Otherwise a round would wait for a broker that is
+/// down once for each topic.
 const FAILURE_KEPT: Duration = Duration::from_millis(500);
 
 /// A refused login is repeated more rarely, because brokers block an address after many.
@@ -48,7 +49,7 @@ pub(crate) struct Source {
     connections: BTreeMap<String, Connection>,
     /// The last failure of each address, and when to try again.
     failures: BTreeMap<String, (SourceError, Instant)>,
-    /// The brokers of the last layout, which help out when those of the file are down.
+    /// The addresses in the last layout. They are tried if the brokers that the file names are down.
     known: Vec<String>,
     /// How many connections were opened. A new one may lead to a restarted broker.
     pub(crate) connects: u64,
@@ -92,11 +93,13 @@ impl Source {
             Some([]) => vec![Some(Vec::new())],
             Some(names) => names.chunks(ITEMS_MAX).map(|names| Some(names.iter().map(named).collect())).collect(),
         };
+
         let mut layout = Layout::default();
         for topics in parts {
             let request = metadata::Request { topics, allow_auto_topic_creation: false, ..Default::default() };
             layout.add(self.call(address, &request, 12).await?);
         }
+
         if let Some(expected) = self.cluster_id.clone().filter(|expected| *expected != layout.cluster_id) {
             self.hang_up();
             return Err(SourceError::OtherCluster { expected, found: layout.cluster_id });
@@ -112,6 +115,7 @@ impl Source {
         addresses.extend(self.known.iter().filter(|address| !file.bootstrap.contains(address)).cloned());
         let first = usize::try_from(self.connects).unwrap_or(0) % addresses.len();
         addresses.rotate_left(first);
+
         let mut attempts = FuturesUnordered::new();
         let mut errors = Vec::new();
         for (turn, address) in (0..).zip(addresses) {
@@ -124,6 +128,7 @@ impl Source {
                 }),
             }
         }
+
         while let Some((opened, address)) = attempts.next().await {
             match opened.inspect_err(|error| self.note_failure(&address, error)) {
                 Ok(connection) => {

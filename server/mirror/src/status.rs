@@ -24,7 +24,7 @@ use crate::run::{TopicCopy, coordinator_topic, topics_of};
 /// How long a broker has to report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An older sighting of the source's end does not show that the copy has caught up.
+/// The copy counts as caught up only if the source's end was read within this time.
 const SIGHTING_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The most problems that a broker reports, beside those of its partitions.
@@ -49,12 +49,14 @@ pub(crate) fn local(node: &Node, progress: &Progress, name: &Name, refresh: bool
     if refresh {
         progress.refresh.send_replace(());
     }
+
     let mut partitions = Vec::new();
     for copy in topics_of(&state, name) {
         for (log, target) in copy.topic.partitions().filter_map(|(log, _)| Some((log, Target::find(node, log)?))) {
             partitions.push(with_progress(from_metadata(&state, copy, log), copy, log, &target, progress));
         }
     }
+
     let survey = progress.survey.lock().clone();
     let groups = progress.groups.lock().clone();
     let mut differences = [survey.differences, groups.round.differences].concat();
@@ -64,6 +66,7 @@ pub(crate) fn local(node: &Node, progress: &Progress, name: &Name, refresh: bool
         .collect();
     differences::retain_topics(&mut differences, |topic| copied.contains(topic));
     differences.retain(|_| !copied.is_empty() || state.mirrors().standby().is_some_and(|(it, _)| it == name));
+
     let problems =
         progress.promotion_problems.lock().clone().into_iter().chain(survey.problems).chain(groups.round.problems);
     v1::DescribeMirrorResponse {
@@ -97,12 +100,14 @@ pub(crate) async fn gather(node: &Node, progress: &Progress, name: &Name, refres
         let unreported = copy.topic.partitions().map(|(log, _)| from_metadata(&state, copy, log));
         partitions.extend(unreported.map(|it| ((it.topic.clone(), it.partition), it)));
     }
+    // During an election, two brokers can report the same partition. The later epoch counts.
     for reported in reports.iter().flat_map(|report| &report.partitions) {
         let known = partitions.get_mut(&(reported.topic.clone(), reported.partition));
         if let Some(known) = known.filter(|known| known.leader_epoch <= reported.leader_epoch) {
             known.clone_from(reported);
         }
     }
+
     let groups: BTreeMap<_, _> = reports.iter().flat_map(|it| &it.groups).map(|it| (&it.name, it.clone())).collect();
     let problems: BTreeSet<_> = reports.iter().flat_map(|report| report.problems.clone()).collect();
     let mut differences: Vec<_> = reports.iter().flat_map(|report| report.differences.clone()).collect();
@@ -147,7 +152,7 @@ fn from_metadata(
     }
 }
 
-/// Adds what the leader knows.
+/// Adds what only the partition's leader knows: its end, its lag and its last problem.
 fn with_progress(
     mut report: v1::MirroredPartition,
     copy: TopicCopy<'_>,
@@ -161,12 +166,14 @@ fn with_progress(
     if copy.mirrored.phase >= MirrorPhase::Importing {
         return report;
     }
+
     let end = progress.final_end.unwrap_or(target.offsets().end);
     report.end_offset = Some(end.get());
     report.behind_ms = progress.level_at(end).map(|at| millis(at.elapsed()));
     report.compared_ms = progress.seen.map(|seen| millis(seen.at.elapsed()));
     report.quiet_ms = millis(progress.quiet_for());
     report.has_open_transaction = progress.seen.is_some_and(|seen| seen.stable_end < seen.end);
+
     if report.state() == MirrorState::Unspecified && progress.is_orphaned() && progress.final_end.is_none() {
         report.set_state(MirrorState::Orphaned);
     } else if report.state() == MirrorState::Unspecified {
@@ -189,6 +196,7 @@ fn with_progress(
     report
 }
 
+/// Says why a copy has stopped, and what the operator can do.
 fn explained(Stop { cause, offset, .. }: Stop, mirror: &Name) -> String {
     let again = "to copy the topic again, delete it here";
     let accept = format!("to continue without them, run: tidelog mirror resume {mirror} --accept-loss");

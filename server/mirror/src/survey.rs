@@ -40,22 +40,24 @@ use crate::source::native::{Extent, Kind, Native, NativeError};
 use crate::source::records::Bound;
 use crate::{doubt, report};
 
-/// How often the configs of all topics are read, and the ends of promoted ones.
+/// How often a round is *thorough*: it then also reads the configs of all topics, and the ends of promoted ones.
 const THOROUGH_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The pause after a round is at least this many times as long as the source took to return its queues.
+/// The pause after a round is at least this many times as long as the source took to return its queues. That keeps the
+/// mirror's load on the source low.
 const PAUSE_PER_READING: u32 = 9;
 
 /// The longest such pause, because revocations and new topics wait for the next round too.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// What the source has for a mirror.
+/// The topics and queues of the source that a mirror selects.
 pub(crate) struct Offer {
     pub(crate) layout: Layout,
     /// The selected topics that the mirror lacks.
     pub(crate) new_topics: Vec<TopicName>,
     /// The selected queues of a Tidelog source.
     queues: Vec<QueueListing>,
+    /// For each topic that the source copies itself, the clusters that its records come from. It reveals loops.
     origins: BTreeMap<String, Vec<String>>,
 }
 
@@ -66,10 +68,11 @@ struct Survey<'a> {
     queues: Queues,
     standby: Option<Standby>,
     problems: Vec<String>,
-    /// The differences that only a thorough round finds again.
+    /// The differences of the last thorough round. Other rounds do not look for them, and report these again.
     lasting: Differences,
 }
 
+/// Runs the survey whenever this broker leads the metadata group.
 pub(crate) async fn run(run: Arc<Run>) {
     let mut leadership = run.node().metadata.leadership();
     while leadership.wait_for(|leadership| leadership.is_serving).await.is_ok() {
@@ -94,6 +97,7 @@ pub(crate) async fn run(run: Arc<Run>) {
 }
 
 impl Offer {
+    /// Reads the offer for the mirror `name`. Also finds out the source's `kind`, if that is still unknown.
     pub(crate) async fn read(
         source: &mut Source,
         kind: &mut Kind,
@@ -108,6 +112,7 @@ impl Offer {
             .filter(|topic| own.contains(*topic) || selection.has_topic(topic.as_str()))
             .cloned()
             .collect();
+
         if matches!(kind, Kind::Unknown) {
             *kind = Kind::find(source, &Vec::from_iter(selected.clone())).await?;
         }
@@ -120,6 +125,7 @@ impl Offer {
         let dead_letters: Vec<_> =
             dead_letters.filter(|topic| !selection.excludes(topic)).flat_map(TopicName::new).collect();
         selected.extend(dead_letters);
+
         let new_topics: Vec<_> = selected.difference(&own).cloned().collect();
         let origins = if new_topics.is_empty() { BTreeMap::new() } else { kind.origins().await? };
         Ok(Self { layout, new_topics, queues, origins })
@@ -167,7 +173,7 @@ impl Survey<'_> {
         let progress = &self.run.progress;
         let mut refresh = progress.refresh.subscribe();
         let mut thorough_at = Instant::now();
-        // What the last whole round could not copy is still missing when the source has failed.
+        // The problems of the last round that ran to its end. They still hold after a round that fails early.
         let mut not_copied = Vec::new();
         loop {
             let began = Instant::now();
@@ -176,16 +182,18 @@ impl Survey<'_> {
                 not_copied.retain(|earlier| !self.problems.contains(earlier));
                 self.problems.push(error.to_string());
                 self.problems.extend(not_copied.iter().cloned());
-                // The next client has the current password.
+                // Drop the gRPC client, so that the next round connects with the password that the file has then.
                 self.kind = Kind::Unknown;
             } else {
                 not_copied.clone_from(&self.problems);
             }
+
             if is_thorough && self.problems.is_empty() {
                 thorough_at = began + THOROUGH_INTERVAL;
                 progress.survey.lock().complete_at = Some(began);
             }
             progress.survey.lock().problems = std::mem::take(&mut self.problems);
+
             sleep(ROUND_INTERVAL_MIN).await;
             let pause = (self.queues.reading_time * PAUSE_PER_READING).clamp(ROUND_INTERVAL, PAUSE_MAX);
             if timeout(pause, refresh.changed()).await.is_ok() {
@@ -194,6 +202,7 @@ impl Survey<'_> {
         }
     }
 
+    /// Copies new topics, then changes of topics, then queues. A problem of one of them does not end the round.
     async fn round(&mut self, is_thorough: bool) -> Result<(), SurveyError> {
         let Run { changes, selection, .. } = self.run;
         let state = changes.state();
@@ -204,10 +213,12 @@ impl Survey<'_> {
         if state.mirrors().get(&changes.name).is_none_or(|mirror| mirror.is_promoted || mirror.is_paused) {
             return Ok(());
         }
+
         if !changes.definition.groups.is_empty() && coordinator_topic(&state).is_none() {
             changes.create_coordinators().await?;
         }
         let mut differences = self.copy_for_standby().await?;
+
         let state = changes.state();
         let offer = Offer::read(&mut self.source, &mut self.kind, selection, &state, &changes.name).await?;
         let mut copies = self.run.topics_in(&state, MirrorPhase::Copying);
@@ -228,12 +239,14 @@ impl Survey<'_> {
                 self.problems.push(format!("topic {name} is not copied: {reason}"));
             }
         }
+
         self.withhold_doubtful(&copies, &offer.layout, &mut configs).await;
         for copy in copies {
             if let Err(reason) = self.follow(copy, &offer.layout, configs.remove(copy.topic.name.as_str())).await {
                 self.problems.push(format!("changes of topic {} are not copied: {reason}", copy.topic.name));
             }
         }
+
         differences.merge(self.copy_queues(&offer).await?);
         if let Some(standby) = &mut self.standby {
             let held = &self.queues.held;
@@ -242,6 +255,7 @@ impl Survey<'_> {
         } else {
             report_unbound_queues(self.run, &mut differences);
         }
+
         differences.merge(self.lasting.clone());
         let mut round = self.run.progress.survey.lock();
         round.differences = differences.into_report();
@@ -254,12 +268,14 @@ impl Survey<'_> {
         let Some(standby) = &mut self.standby else { return Ok(Differences::default()) };
         let authorized = self.run.changes.authorize(Operation::Alter, Resource::Security);
         authorized.map_err(SurveyError::StandbySuspended)?;
+
         // This checks that the source is still the same cluster.
         self.source.layout(Some(&[])).await?;
         if !matches!(self.kind, Kind::Tidelog(_)) {
             self.kind = Kind::Tidelog(Native::connect(&mut self.source).await?);
         }
         let Kind::Tidelog(native) = &self.kind else { return Ok(Differences::default()) };
+
         let differences = standby.copy(self.run, native, &mut self.problems).await;
         self.queues.has_deletions = standby.deletions.mark(self.run).await?;
         Ok(differences)
@@ -281,7 +297,7 @@ impl Survey<'_> {
         }
     }
 
-    /// Compares what concerns all clients of the source.
+    /// Finds the differences that concern all clients: logins, the cluster's configs, and the creation of topics.
     async fn general_differences(&mut self, layout: &Layout) -> Result<Differences, SourceError> {
         let mut differences = Differences::default();
         if self.standby.is_some() {
@@ -292,6 +308,7 @@ impl Survey<'_> {
             let remedy = format!("create those of the applications here{or_standby}");
             differences.add_general(Difference::change("logins", message, remedy));
         }
+
         if let (Kind::Tidelog(native), None) = (&self.kind, &self.standby)
             && let Ok(configs) = native.cluster_configs().await
         {
@@ -304,6 +321,7 @@ impl Survey<'_> {
                 differences.add_general(Difference::change("cluster-configs", message, remedy));
             }
         }
+
         let broker = layout.brokers.first_key_value().filter(|_| matches!(self.kind, Kind::Kafka));
         let Some((id, address)) = broker.filter(|_| !self.run.node().config.auto_create_topics) else {
             return Ok(differences);
@@ -339,6 +357,7 @@ impl Survey<'_> {
         }
     }
 
+    /// Adds the partitions that the source has added to a topic, and copies its configs if they have changed.
     async fn follow(
         &mut self,
         TopicCopy { topic, mirrored }: TopicCopy<'_>,
@@ -357,7 +376,8 @@ impl Survey<'_> {
         Ok(())
     }
 
-    /// Looks for records that the source has after the end of a promoted partition. A source that is gone is no problem.
+    /// Looks for records that the source has after the end of a promoted partition. A source that is gone is no
+    /// problem.
     async fn watch_promoted(&mut self, state: &MetadataState) {
         let copies = self.run.topics_in(state, MirrorPhase::Promoted);
         let names: Vec<_> = copies.iter().map(|copy| copy.topic.name.clone()).collect();
@@ -365,6 +385,7 @@ impl Survey<'_> {
             *self.run.progress.left_behind.lock() = None;
             return;
         }
+
         let Ok(layout) = self.source.layout(Some(&names)).await else { return };
         let mut found = Vec::new();
         for copy in copies {
@@ -378,6 +399,7 @@ impl Survey<'_> {
                 }
             }
         }
+
         let more = if found.len() > 10 { format!(", and {} more", found.split_off(10).len()) } else { String::new() };
         *self.run.progress.left_behind.lock() = (!found.is_empty())
             .then(|| format!("the source has records that the promoted topics lack: {}{more}", found.join(", ")));

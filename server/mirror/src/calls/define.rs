@@ -40,6 +40,7 @@ pub(super) async fn put_mirror(
     if !is_new {
         existing(node, &request.name).await?;
     }
+
     let settings = request.settings.unwrap_or_default();
     // The other settings can be changed while the source is down.
     let needs_source =
@@ -53,6 +54,7 @@ pub(super) async fn put_mirror(
         changes.definition.source_cluster = check_everywhere(node, &changes.definition.source).await?;
         topics.extend(check_topics(&changes, put(&changes)).await?);
     }
+
     apply(node, &permit, &name, put(&changes)).await?;
     topics.sort();
     let topics = topics.iter().map(TopicName::to_string).filter(|topic| access.sees_topic(topic)).collect();
@@ -71,6 +73,7 @@ pub(super) fn draft(
     let known = state.mirrors().get(&name).map_or_default(|mirror| mirror.definition.clone());
     let new_standby_id = || known.standby_id.unwrap_or_else(|| u64::from_be_bytes(random()));
     let standby_id = settings.standby.map_or(known.standby_id.filter(|_| !is_new), |is_on| is_on.then(new_standby_id));
+
     let before = if is_new {
         MirrorDefinition {
             source: name.to_string(),
@@ -82,14 +85,17 @@ pub(super) fn draft(
     } else {
         known
     };
-    // Each other setting decides what the mirror does with its owner's permissions.
+
+    // Only a change of the rate keeps the owner. Every other setting decides what the mirror does with the owner's
+    // permissions, so the caller must become the owner.
     let rate_only = v1::MirrorSettings { rate_bytes: settings.rate_bytes, ..Default::default() };
     let keeps_owner = !is_new && settings.rate_bytes.is_some() && settings == rate_only;
     let owner = if keeps_owner { before.owner.clone() } else { owner::of_caller(state, access) };
-    // The source of a standby decides who can log in here.
+    // A promotion imports the source's users, so the choice of a standby's source needs the right to change logins.
     if !keeps_owner && standby_id.or(before.standby_id).is_some() {
         drop(access.permit::<AlterSecurity>(())?);
     }
+
     let definition = MirrorDefinition { owner, standby_id, ..altered(before, settings)? };
     Selection::of(&definition).map_err(invalid)?;
     let change = MirrorChange::PutMirror { definition: definition.clone(), is_new };
@@ -104,6 +110,7 @@ pub(super) fn draft(
     Ok(changes)
 }
 
+/// Returns `before` with the settings that the request names.
 fn altered(before: MirrorDefinition, settings: v1::MirrorSettings) -> Result<MirrorDefinition, v1::Error> {
     let configs: Vec<_> = settings.configs.into_iter().map(|it| canonical_config(it.key, Some(it.value))).collect();
     let rate_bytes = settings.rate_bytes.or(before.rate_bytes).filter(|rate| *rate > 0);
@@ -131,6 +138,7 @@ pub(super) async fn check_everywhere(node: &Node, source: &str) -> Result<String
     if cluster_id == describe::cluster_id(&state) {
         return Err(invalid(format!("source {source} is this cluster, so the mirror would form a loop")));
     }
+
     let expected = &cluster_id;
     let check = |broker| async move {
         let request = v1::CheckMirrorSourceRequest { source: source.to_owned() };
@@ -146,7 +154,8 @@ pub(super) async fn check_everywhere(node: &Node, source: &str) -> Result<String
     Ok(cluster_id)
 }
 
-/// Checks the names of the new topics, and tries the creation of one on a copy of the metadata. Returns them.
+/// Returns the topics that the mirror would create, after checking their names. It also tries to create one of them in
+/// a copy of the metadata, so that a missing permission or an invalid config fails the call instead of the mirror.
 async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicName>, v1::Error> {
     let name = &changes.name;
     let command = |change| MetadataCommand::ChangeMirror { name: name.clone(), change };
@@ -157,6 +166,7 @@ async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicN
     if state.mirrors().get(name).is_some_and(|mirror| mirror.is_promoted) {
         return Err(invalid(format!("mirror {name} is promoted, and adds no topics; create a new mirror")));
     }
+
     let (offer, mut source, _) = read_offer(changes, &state).await?;
     let refused: Vec<_> =
         offer.new_topics.iter().filter_map(|it| Some((it, offer.check_new(&state, it).err()?))).collect();
@@ -165,6 +175,7 @@ async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicN
         let also = if others.is_empty() { String::new() } else { format!(" (also refused: {})", others.join(", ")) };
         return Err(invalid(format!("topic {topic} cannot be copied: {reason}{also}")));
     }
+
     if let Some(topic) = offer.new_topics.iter().find(|topic| offer.layout.places(topic).is_ok()) {
         let tried = async {
             let mut configs = source.configs(std::slice::from_ref(topic), &mut Differences::default()).await?;
@@ -178,7 +189,7 @@ async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicN
     Ok(offer.new_topics)
 }
 
-/// Reads what the source has for a mirror. Returns that with the client and the kind of the source.
+/// Reads the topics and queues that a mirror selects. Also returns the client of the source, and the source's kind.
 pub(super) async fn read_offer(changes: &Changes, state: &MetadataState) -> Result<(Offer, Source, Kind), v1::Error> {
     let Changes { node, name, definition } = changes;
     let mut source = Source::new(node, &definition.source, Some(&definition.source_cluster));

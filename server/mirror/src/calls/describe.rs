@@ -33,12 +33,14 @@ pub(super) async fn describe_mirror(
 ) -> Result<v1::DescribeMirrorResponse, v1::Error> {
     let _permit = access.permit::<DescribeCluster>(())?;
     let (name, mirror) = existing(node, &request.name).await?;
+
     let refresh = request.refresh && access.may(Operation::Alter, Resource::Cluster);
     let mut report = if request.only_local {
         status::local(node, &progress.of(&name), &name, refresh)
     } else {
         status::gather(node, &progress.of(&name), &name, refresh).await
     };
+
     report.partitions.retain(|partition| access.sees_topic(&partition.topic));
     report.groups.retain(|group| access.sees_group(&group.name));
     report.groups.iter_mut().for_each(|group| group.topics.retain(|topic| access.sees_topic(topic)));
@@ -47,11 +49,13 @@ pub(super) async fn describe_mirror(
         return Ok(report);
     }
     let state = node.metadata.state().borrow().clone();
+    // A *resting* queue is a copied one: it has its definition and positions, and starts to run at the promotion.
     let queues = state.mirrors().resting_queues().filter(|queue| {
         access.sees_group(queue.name.as_str())
             && state.mirrors().topic(queue.topic_id).is_some_and(|it| it.mirror == name)
     });
     let queues: Vec<_> = queues.collect();
+
     for queue in queues.iter().filter(|queue| queue.dead_letter_topic.is_some_and(|id| state.topic(id).is_none())) {
         let name = &queue.name;
         let topic = state.topic(queue.topic_id).map_or("", |topic| topic.name.as_str());
@@ -60,6 +64,7 @@ pub(super) async fn describe_mirror(
              tidelog queue create {name} --topic {topic} --dead-letter-topic {name}{DLQ_SUFFIX}"
         ));
     }
+
     let queues = queues.into_iter().map(|queue| v1::RestingQueue {
         name: queue.name.to_string(),
         topic: state.topic(queue.topic_id).map_or_default(|topic| topic.name.to_string()),
@@ -71,6 +76,7 @@ pub(super) async fn describe_mirror(
     Ok(report)
 }
 
+/// Describes a mirror. Its settings and its owner are shown only to a caller that may describe the cluster.
 fn listing(state: &MetadataState, access: &Access, name: &Name, mirror: &Mirror) -> v1::MirrorListing {
     let definition = mirror.definition.clone();
     let sees_all = access.may(Operation::Describe, Resource::Cluster);
@@ -86,6 +92,7 @@ fn listing(state: &MetadataState, access: &Access, name: &Name, mirror: &Mirror)
         rate_bytes: definition.rate_bytes,
         standby: Some(definition.standby_id.is_some()),
     };
+
     let seen = topics_of(state, name).filter(|copy| access.sees_topic(copy.topic.name.as_str()));
     let topics = seen.map(|copy| v1::MirroredTopic {
         name: copy.topic.name.to_string(),
@@ -96,6 +103,7 @@ fn listing(state: &MetadataState, access: &Access, name: &Name, mirror: &Mirror)
     });
     let mut topics: Vec<_> = topics.collect();
     topics.sort_by(|one, other| one.name.cmp(&other.name));
+
     v1::MirrorListing {
         name: name.to_string(),
         settings: sees_all.then_some(settings),

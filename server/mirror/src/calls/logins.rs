@@ -20,10 +20,12 @@ pub(super) async fn export_logins(
     if is_current && request.known_version == Some(version) && access.may(Operation::Read, Resource::Security) {
         return Ok(v1::ExportLoginsResponse { version, logins: None });
     }
+
     let _permit = access.permit::<ReadSecurity>(())?;
     // A broker that is cut off must not export a token that is revoked by now.
     let outdated = |_| v1::Error::new(ErrorCode::LeaderNotAvailable, "this broker's logins may be outdated");
     catch_up(node).await.map_err(outdated)?;
+
     let state = node.metadata.state().borrow().clone();
     let security = state.security();
     // Earlier releases have accepted the rule without any effect, so only the upgrade gives it this power.

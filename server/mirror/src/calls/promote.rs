@@ -14,12 +14,16 @@ use crate::progress::AllProgress;
 use crate::run::{TopicCopy, topics_of};
 use crate::{differences, status};
 
+/// How long each partition must have been idle at the source, unless the request sets a time.
 const QUIET_MS: u64 = 10_000;
 /// How long a standby may need to replace the stopped copy of an AMQP queue that was declared again.
 const RECOVERY_MS: u64 = 15_000;
+/// The most reasons to wait that a response lists.
 const REASONS_MAX: usize = 20;
 const ENDING: &str = "the brokers are ending the copy";
 
+/// Begins a promotion if nothing stands against it, and reports what it waits for. The client repeats the call until
+/// `waiting_for` is empty.
 pub(super) async fn promote_mirror(
     node: &Node,
     progress: &AllProgress,
@@ -30,17 +34,20 @@ pub(super) async fn promote_mirror(
     if !access.may(Operation::Alter, Resource::Cluster) {
         drop(access.permit::<AlterCluster>(())?);
     }
+
     let (name, found) = existing(node, &request.name).await?;
     let state = node.metadata.state().borrow().clone();
     let mirror = state.mirrors().get(&name).cloned().unwrap_or(found);
     if mirror.standby_id().is_some() && !request.topics.is_empty() {
         return Err(invalid(MirrorError::PartOfStandby(name)));
     }
+
     let chosen = choose(&state, &name, &request.topics)?;
     let is_whole = request.topics.is_empty();
     let copying = chosen.values().filter(|copy| copy.mirrored.phase == MirrorPhase::Copying);
     let copying: BTreeSet<_> = copying.map(|copy| copy.topic.name.as_str()).collect();
     let has_begun = copying.is_empty() && (mirror.is_promoted || !is_whole);
+
     let mut report = status::gather(node, &progress.of(&name), &name, !has_begun && !request.force).await;
     report.partitions.retain(|partition| is_whole || chosen.contains_key(partition.topic.as_str()));
     differences::retain_topics(&mut report.differences, |topic| copying.contains(topic));
@@ -57,6 +64,7 @@ pub(super) async fn promote_mirror(
         let promoter = access.identity().user().filter(|_| mirror.standby_id().is_some()).cloned();
         apply(node, &access.permit(())?, &name, MirrorChange::BeginPromotion { topic_ids, promoter }).await?;
     }
+
     let open = report.partitions.iter().filter(|partition| partition.state() != MirrorState::Promoted);
     let mut waiting_for: Vec<_> = open.map(unfinished).collect::<BTreeSet<_>>().into_iter().collect();
     // Clients may ask any broker for the new queues, so all must know them.
@@ -72,6 +80,7 @@ pub(super) async fn promote_mirror(
         waiting_for.truncate(REASONS_MAX);
         report.partitions.clear();
     }
+
     report.partitions.retain(|partition| access.sees_topic(&partition.topic));
     Ok(v1::PromoteMirrorResponse {
         waiting_for,
@@ -83,6 +92,7 @@ pub(super) async fn promote_mirror(
     })
 }
 
+/// Says why a partition is not promoted yet.
 fn unfinished(partition: &v1::MirroredPartition) -> String {
     match partition.end_offset {
         None => format!("{}/{} has no leader here", partition.topic, partition.partition),
@@ -90,7 +100,7 @@ fn unfinished(partition: &v1::MirroredPartition) -> String {
     }
 }
 
-/// Returns the named topics with the dead-letter topics of their queues, or else all.
+/// Returns the `named` topics and the dead-letter topics of their queues, or all topics if none is named.
 fn choose<'a>(
     state: &'a MetadataState,
     name: &'a Name,
@@ -103,6 +113,7 @@ fn choose<'a>(
             all.get(topic.as_str()).ok_or_else(|| invalid(format!("mirror {name} has no topic {topic}")))?.topic.id,
         );
     }
+
     let queues = state.mirrors().resting_queues().chain(state.queues()).filter(|queue| ids.contains(&queue.topic_id));
     let dead_letters: BTreeSet<_> = queues.filter_map(|queue| queue.dead_letter_topic).collect();
     all.retain(|_, copy| named.is_empty() || ids.contains(&copy.topic.id) || dead_letters.contains(&copy.topic.id));
@@ -129,7 +140,7 @@ fn check_dead_letters(state: &MetadataState, chosen: &BTreeMap<&str, TopicCopy<'
     Ok(())
 }
 
-/// Lists what keeps a promotion from being free of losses and repeats. Fails if waiting cannot help.
+/// Lists the reasons why a promotion now could lose or repeat records. Fails if waiting cannot remove one of them.
 fn obstacles(
     mirror: &Mirror,
     report: &v1::DescribeMirrorResponse,
@@ -139,6 +150,7 @@ fn obstacles(
     if mirror.is_paused {
         return Err(invalid(format!("mirror {} is paused; resume it, or promote it with --force", request.name)));
     }
+
     let quiet_min_ms = request.quiet_ms.unwrap_or(QUIET_MS);
     // Groups and queues count only if they were read after the caller has asked, and after the last record was copied.
     let mut fresh_ms = request.waited_ms;
@@ -169,11 +181,13 @@ fn obstacles(
             None => is_settling |= it.state() != MirrorState::CaughtUp || it.behind_ms >= Some(request.waited_ms),
         }
     }
+
     for group in report.groups.iter().filter(|group| group.has_members_at_source) {
         if group.topics.iter().any(|topic| topics.contains(topic.as_str())) {
             obstacles.push(format!("group {} has members at the source", group.name));
         }
     }
+
     let is_old = |age_ms: Option<u64>| age_ms.is_none_or(|age_ms| age_ms >= fresh_ms);
     if is_settling
         || is_old(report.topics_age_ms)
@@ -184,6 +198,7 @@ fn obstacles(
             obstacles.push("the brokers are reading the source's last state".to_owned());
         }
     }
+
     let losses = report.differences.iter().filter(|it| it.is_loss && request.stops_at_losses).map(|it| &it.kind);
     let unaccepted: BTreeSet<_> = losses.filter(|kind| !request.accepted_losses.contains(kind)).collect();
     obstacles.extend(unaccepted.into_iter().map(|kind| format!("a loss of the kind {kind} is not accepted")));

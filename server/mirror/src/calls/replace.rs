@@ -1,4 +1,4 @@
-//! Plans the way back: a former source deletes its topics, and copies them from the cluster that has taken over.
+//! Plans a failback: a former source deletes its topics, and copies them from the cluster that has taken over.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::differences::{Difference, Differences};
 use crate::source::native::Kind;
 use crate::survey::TopicError;
 
+/// The kind of the difference that reports records which only this cluster has.
 const LOST_RECORDS: &str = "records";
 
 /// Why a topic cannot be deleted here and copied from the source.
@@ -43,6 +44,7 @@ pub(super) async fn plan_replacement(
     if !access.may(Operation::Alter, Resource::Cluster) {
         drop(access.permit::<AlterCluster>(())?);
     }
+
     let name = mirror_name(&request.name)?;
     let mut state = node.metadata.state().borrow().clone();
     // After an earlier switch, the mirror of that time still has the name. The caller deletes it.
@@ -51,11 +53,13 @@ pub(super) async fn plan_replacement(
         let command = MetadataCommand::ChangeMirror { name: name.clone(), change };
         state.apply(state.metadata_version().next(), &command).map_err(|error| v1::Error::from(&error))?;
     }
+
     let mut changes = draft(node, access, &state, name, request.settings.unwrap_or_default(), true)?;
     changes.definition.source_cluster = check_everywhere(node, &changes.definition.source).await?;
     plan(&changes, &state, access).await
 }
 
+/// Lists the topics that must be deleted here, and the records that would be lost with them.
 async fn plan(
     changes: &Changes,
     state: &MetadataState,
@@ -75,7 +79,7 @@ async fn plan(
         offer.check_no_loop(state, name).map_err(|error| refused(error.into()))?;
         let Some(topic) = state.topic_by_name(name) else { continue };
         state.check_not_mirrored(topic.id).map_err(|error| refused(error.into()))?;
-        // Nothing must be deleted unless all can be deleted, and copied again.
+        // Check every permission now, so that the caller does not delete a topic and then fail to copy it again.
         let needs = [Operation::Delete, Operation::Create, Operation::Write];
         if let Some(lacking) = needs.into_iter().find(|it| !access.may(*it, Resource::Topic(name.as_str()))) {
             return Err(refused(ReplaceError::Unauthorized(lacking)));
@@ -89,7 +93,7 @@ async fn plan(
     Ok(v1::PlanReplacementResponse { topics, differences: differences.into_report() })
 }
 
-/// Compares the ends of a topic with those at which the source has ended its `copy` of that topic.
+/// Reports the records of a topic that the source lacks. `copy` is the source's promoted mirror of that topic.
 async fn loss(
     node: &Node,
     topic: &Topic,
@@ -99,6 +103,7 @@ async fn loss(
     if ends.len() < topic.partitions.len() {
         return Err(ReplaceError::NoLeader);
     }
+
     let remedy = format!("to keep them, first run: tidelog backup {} DIRECTORY", topic.name);
     let Some(copy) = copy else {
         let message = "the source has no promoted mirror of this topic, so it may lack any of the records here";
@@ -107,6 +112,7 @@ async fn loss(
             has_records.then(|| Difference::loss(LOST_RECORDS, message, "to keep them, first run: tidelog backup"))
         );
     };
+
     let mut count = 0;
     let mut first = None;
     for (log, end) in ends {

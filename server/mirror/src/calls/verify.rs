@@ -74,6 +74,7 @@ pub(super) async fn verify_mirror(
     }
     let topic = TopicName::new(request.topic.as_str()).map_err(invalid)?;
     let _permit = access.topic::<DescribeTopic>(&TopicSelector::Name(topic.clone()), None)?;
+
     let (name, mirror) = existing(node, &request.name).await?;
     let state = node.metadata.state().borrow().clone();
     let partition = PartitionId::new(request.partition);
@@ -89,6 +90,8 @@ pub(super) async fn verify_mirror(
             if error.is_retriable() { passing(message) } else { invalid(message) }
         });
     }
+
+    // Forward the call to the partition's leader. `only_local` keeps it from being forwarded twice.
     let leader = node.leadership(log).and_then(|leadership| leadership.leader).filter(|_| !request.only_local);
     let leader = leader.ok_or_else(|| passing(format!("{topic}/{partition} has no leader here")))?;
     let request = v1::VerifyMirrorRequest { only_local: true, ..request };
@@ -99,6 +102,7 @@ pub(super) async fn verify_mirror(
     }
 }
 
+/// Compares records up to the first difference, or until `PAGE_TIME` has passed.
 async fn page(
     node: &Node,
     mut source: Source,
@@ -114,6 +118,7 @@ async fn page(
         let Some(end) = mirrored.ends.get(request.partition as usize) else { return Ok(page) };
         offsets.end = offsets.end.min(*end);
     }
+
     let layout = source.layout(Some(std::slice::from_ref(&topic.name))).await?;
     if let Some(error) = layout.check_topic(&topic.name, mirrored.source_id).err().filter(SourceError::is_topic_gone) {
         return Ok(v1::VerifyMirrorResponse { difference: Some(error.to_string()), ..page });
@@ -123,6 +128,7 @@ async fn page(
     let source_end = source.bound(&place, Bound::End).await?;
     let mut position =
         source.bound(&place, Bound::Start).await?.max(offsets.start).max(Offset::new(request.from_offset));
+
     let began = Instant::now();
     while position < end && page.difference.is_none() {
         if position >= source_end {
@@ -133,17 +139,20 @@ async fn page(
             page.next_offset = Some(position.get());
             break;
         }
+
         let mut fetched = source.fetch(&place.address, &[(&place, position)], PARTITION_BYTES, 2000).await?;
         sleep(fetched.throttle.min(PAGE_TIME)).await;
         let Some(answer) = fetched.partitions.pop().flatten() else { continue };
         check("read", answer.error_code)?;
         let theirs = Committed::read(&answer, position)?;
+
         let batches = theirs.batches.clone();
         let limits = target.settings().produce_limits(0).decode;
         page.difference = node.plane.blocking.run(move || first_undecodable(&batches, limits)).await.flatten();
         if page.difference.is_some() {
             break;
         }
+
         let compared = compare::with_copy(node, target, theirs, position..end, copy.is_compacted()).await?;
         if compared.next_offset == position {
             return Err(VerifyError::NoProgress(position));
@@ -153,6 +162,7 @@ async fn page(
         page.difference = compared.difference.map(|(offset, what)| format!("{what} at offset {offset}"));
         position = compared.next_offset;
     }
+
     let is_last_page = page.next_offset.is_none();
     if let Some(copied) = mirrored.ends.get(request.partition as usize).filter(|end| is_last_page && **end < source_end)
     {
@@ -163,7 +173,8 @@ async fn page(
     Ok(page)
 }
 
-/// Finds a batch that only Kafka's clients can read. The copy takes batches without decompressing them.
+/// Finds a batch that exceeds the topic's limits for decoding, so that only Kafka's clients can read it. The copier
+/// does not notice such a batch, because it never decompresses one.
 fn first_undecodable(batches: &[RecordBatch], limits: DecodeLimits) -> Option<String> {
     batches.iter().find_map(|batch| {
         let error = batch.records(limits).map_or_else(Some, |records| records.views().find_map(Result::err))?;

@@ -14,13 +14,16 @@ use super::partition::{Assignment, Partition};
 use crate::run::Run;
 use crate::source::Source;
 
+/// The most bytes that a fetch asks for.
 const RESPONSE_BYTES: i32 = 8 * 1024 * 1024;
 
 /// The most partitions of a request. Further ones take turns.
 const PARTITIONS_MAX: usize = 4000;
 
-/// How long the source may wait for records, and how long while a partition is missing from the request.
+/// How long the source may hold a fetch while it has no records.
 const WAIT_MS: i32 = 500;
+
+/// The same for a fetch that lacks a partition, because that partition must wait for the next fetch.
 const SHORT_WAIT_MS: i32 = 20;
 
 /// The least time between two fetches of a link that has caught up. It makes both sides work on larger responses.
@@ -34,7 +37,8 @@ struct Link {
     address: String,
     source: Source,
     budget: InFlightBudget,
-    /// Those that have last got records are at the end.
+    /// Ordered by `served_at`. The source fills a response from the front, so this order lets all partitions take
+    /// turns.
     partitions: Vec<Partition>,
 }
 
@@ -63,6 +67,7 @@ pub(super) async fn run(run: Arc<Run>, address: String, mut assignments: watch::
 }
 
 impl Link {
+    /// Replaces the partitions. One whose assignment is unchanged keeps its session.
     fn assign(&mut self, assignments: &[Assignment]) {
         let mut new: BTreeMap<_, _> = assignments.iter().map(|assignment| (assignment.log, assignment)).collect();
         self.partitions.retain(|known| new.get(&known.assignment.log) == Some(&&known.assignment));
@@ -93,12 +98,14 @@ impl Link {
         if numbers.is_empty() {
             return began + LINGER;
         }
+
         let has_too_many = numbers.len() == PARTITIONS_MAX;
         let is_urgent = has_too_many || self.partitions.iter().any(|it| it.busy_writer().is_some());
         let rate = self.run.changes.definition.rate_bytes;
         let max_bytes =
             rate.and_then(|rate| i32::try_from(rate).ok()).map_or(RESPONSE_BYTES, |it| it.min(RESPONSE_BYTES));
         let wait_ms = if is_urgent { SHORT_WAIT_MS } else { WAIT_MS };
+
         let fetched = match self.source.fetch(&self.address, &positions, max_bytes, wait_ms).await {
             Ok(fetched) => fetched,
             Err(error) => {
@@ -125,6 +132,7 @@ impl Link {
         self.partitions.sort_by_key(|partition| partition.served_at);
         self.run.fetched_bytes.inc_by(bytes);
 
+        // A link that is behind fetches again at once, as far as the mirror's rate and the source's quota allow.
         let mut next_at = if is_behind { began } else { began + LINGER };
         if let Some(rate) = rate {
             let mut paced_until = self.run.paced_until.lock();

@@ -1,7 +1,7 @@
 //! The copy of one partition from one leader of the source.
 //!
-//! A *session* begins at the committed end of the copy. It first fetches the last copied batch again, and continues only
-//! if the source still has the same records. Any failure ends it, and so does a new connection or leader epoch.
+//! A *session* begins at the committed end of the copy. It first fetches the last copied batch again, and continues
+//! only if the source still has the same records. Any failure ends it, and so does a new connection or leader epoch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,16 +26,20 @@ use crate::source::error::{OFFSET_OUT_OF_RANGE, SourceError, check};
 use crate::source::layout::Place;
 use crate::source::records::{Bound, offset};
 
-/// The pause after a failure, and after one that is likely to last.
+/// The pause after a failure.
 const RETRY: Duration = Duration::from_millis(500);
+
+/// The pause after a failure that is likely to last.
 const SLOW_RETRY: Duration = Duration::from_secs(5);
 
-/// A source whose log is shorter than the copy for this long has diverged. Until then, a former leader may be answering.
+/// A source whose log is shorter than the copy for this long has diverged. Until then, a former leader may be
+/// answering.
 const SHORT_MAX: Duration = Duration::from_secs(30);
 
-/// How many reads the search for the last record may take. Each passes thousands of gaps.
+/// The most reads in the search for the last copied batch. One read can skip thousands of gaps.
 const SEARCH_READS_MAX: usize = 64;
 
+/// What the copier needs to know of a partition. Any change of it ends the session.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Assignment {
     pub(super) log: LogIdentity,
@@ -45,9 +49,9 @@ pub(super) struct Assignment {
     pub(super) first_offset: Offset,
     /// How long the source keeps tombstones; `None` unless the topic is compacted.
     pub(super) tombstones_kept: Option<Duration>,
-    /// Whether the copy may pass deleted records, until it has caught up.
+    /// Whether an operator has allowed the copy to skip deleted records, until it has caught up.
     pub(super) accepts_loss: bool,
-    /// Whether the source deletes only records that its application no longer needs.
+    /// Whether the source deletes only records that its application has processed. The copy may always skip those.
     pub(super) is_transient: bool,
 }
 
@@ -55,12 +59,15 @@ pub(super) struct Partition {
     pub(super) assignment: Assignment,
     /// Whether the source has committed records beyond those that were fetched.
     pub(super) is_behind: bool,
+    /// When the partition last had its turn in a fetch; `None` before the first.
     pub(super) served_at: Option<Instant>,
     run: Arc<Run>,
+    /// `None` after a failure, until `retry_at`.
     session: Option<Session>,
     retry_at: Instant,
     /// The highest leader epoch of the source that has begun a session.
     source_epoch: u32,
+    /// Since when the source's log has been shorter than the copy.
     short_since: Option<Instant>,
     assigned_at: Instant,
 }
@@ -70,16 +77,18 @@ struct Session {
     end: Offset,
     /// The offset of the next fetch. Below `end`, records are compared. Above it, the source has none in between.
     position: Offset,
-    /// The number of the connection that has answered first.
+    /// The number of the connection that has brought the first answer. Another one may lead to a restarted broker.
     connection: Option<u64>,
     writer: Writer,
 }
 
 /// Why a session ends.
 enum End {
-    /// The source may have another log now.
+    /// The connection or the leader epoch is new, so the source may have another log. The next session checks that.
     Doubt,
     Failed(CopyError),
+    /// The copy cannot continue at this offset without an operator. The metadata stores that, so it outlasts this
+    /// leader.
     Stopped(StopCause, Offset),
 }
 
@@ -124,6 +133,7 @@ impl Partition {
         self.session.as_ref().filter(|session| session.writer.has_room()).map(|session| session.position)
     }
 
+    /// Returns the writer if it has no room for another response.
     pub(super) fn busy_writer(&self) -> Option<&Writer> {
         self.session.as_ref().map(|session| &session.writer).filter(|writer| !writer.has_room())
     }
@@ -165,6 +175,7 @@ impl Partition {
         let Some(mut session) = self.session.take() else { return false };
         let before = session.position;
         let is_first = session.connection.is_none();
+
         let outcome = if *session.connection.get_or_insert(connection) != connection {
             Err(End::Doubt)
         } else if answer.error_code == OFFSET_OUT_OF_RANGE {
@@ -173,6 +184,7 @@ impl Partition {
             self.advance(&mut session, answer, is_first, asked_at, budget).await
         };
         let has_moved = session.position != before;
+
         match outcome {
             Ok(()) => self.session = Some(session),
             Err(End::Doubt) => {}
@@ -189,10 +201,14 @@ impl Partition {
         has_moved
     }
 
+    /// Begins a session at the last copied batch, so that the first response can be compared with the copy.
     async fn begin(&mut self) -> Result<Session, UnreadableCopy> {
         let Assignment { target, first_offset, .. } = &self.assignment;
         let node = self.run.node();
         let end = target.offsets().end;
+
+        // A new leader does not know when the copy was last level with the source. The age of its last batch bounds
+        // that.
         if self.run.progress.partition(self.assignment.log, |progress| progress.first_age.is_none()) {
             let age_ms =
                 target.last_copy_ms(node).await.map(|copied_ms| node.clock().now_ms().saturating_sub(copied_ms));
@@ -201,11 +217,13 @@ impl Partition {
                 .progress
                 .partition(self.assignment.log, |it| it.first_age = Some(age.saturating_sub(it.led_since.elapsed())));
         }
+
         let position = self.last_batch(end).await?.unwrap_or(end).max(*first_offset);
         Ok(Session { end, position, connection: None, writer: Writer::start(&self.run, target.clone(), *first_offset) })
     }
 
-    /// Finds the first offset of the last batch with records, by reading ever further back.
+    /// Finds the first offset of the last batch with records. Each read goes twice as far back, because gaps may follow
+    /// it.
     async fn last_batch(&self, end: Offset) -> Result<Option<Offset>, UnreadableCopy> {
         let target = &self.assignment.target;
         let start = target.offsets().start.max(self.assignment.first_offset);
@@ -226,7 +244,8 @@ impl Partition {
         Ok(None)
     }
 
-    /// Handles a position that is outside the source's log.
+    /// Handles a position that is outside the source's log. Moves it to the log's start if the copy may skip the
+    /// records before that; otherwise ends the session.
     async fn relocate(&mut self, session: &mut Session, source: &mut Source) -> Result<(), End> {
         let Assignment { place, first_offset, accepts_loss, .. } = &self.assignment;
         let start = source.bound(place, Bound::Start).await?;
@@ -238,6 +257,7 @@ impl Partition {
             session.position = start;
             return Ok(());
         }
+
         let end = source.bound(place, Bound::End).await?;
         if end < needed && self.short_since.get_or_insert_with(Instant::now).elapsed() >= SHORT_MAX {
             return Err(End::Stopped(StopCause::Diverged, end));
@@ -245,13 +265,15 @@ impl Partition {
         Err(self.shorter(end, needed))
     }
 
+    /// Notes that the source ends before the copy. A former leader may have answered, so this also asks for a new
+    /// layout.
     fn shorter(&self, source_end: Offset, end: Offset) -> End {
         self.run.layout_is_outdated.notify_one();
         self.run.progress.partition(self.assignment.log, |progress| progress.is_in_doubt = true);
         End::Failed(CopyError::SourceShorter { source_end, end })
     }
 
-    /// Compares what the copy has of an answer, and appends the rest.
+    /// Compares the records of an answer that the copy has already, and appends the others.
     async fn advance(
         &mut self,
         session: &mut Session,
@@ -263,6 +285,7 @@ impl Partition {
         check("read", answer.error_code).inspect_err(|_| self.run.layout_is_outdated.notify_one())?;
         let Some(end) = offset(answer.high_watermark) else { return Ok(()) };
         let sighting = Sighting { at: asked_at, stable_end: offset(answer.last_stable_offset).unwrap_or(end), end };
+
         let mut found = Committed::read(answer, session.position)?;
         if found.leader_epoch > self.source_epoch {
             self.source_epoch = found.leader_epoch;
@@ -271,6 +294,7 @@ impl Partition {
             }
         }
         self.is_behind = found.next_offset < sighting.stable_end;
+
         let Assignment { log, target, tombstones_kept, .. } = &self.assignment;
         if session.position < session.end {
             let offsets = session.position..session.end;
@@ -288,11 +312,14 @@ impl Partition {
         if session.position < session.end {
             return Ok(());
         }
+
         self.short_since = None;
-        // Without a batch, the position may lie within one, which a gap must not overlap.
+        // After an empty response, the position may lie within a batch of the source. A gap up to there would overlap
+        // it.
         if found.next_offset > session.position || session.position == session.end || session.position == end {
             self.append(session, found, offset(answer.log_start_offset), budget).await?;
         }
+
         let copied = target.offsets().end;
         let level_at = self.run.progress.partition(*log, |progress| {
             progress.note(sighting, copied);
@@ -304,6 +331,7 @@ impl Partition {
         Ok(())
     }
 
+    /// Hands new batches to the writer, with the source's log start offset if the copy follows it.
     async fn append(
         &self,
         session: &mut Session,
@@ -316,6 +344,7 @@ impl Partition {
         if found.has_holes && !accepts_loss && session.end > *first_offset && self.may_lack_tombstones() {
             return Err(End::Stopped(StopCause::TombstonesDeleted, session.end));
         }
+
         let source_start = source_start.filter(|_| !self.run.changes.definition.has_own_retention);
         let moves_start = target.offsets().start < *first_offset
             || source_start.is_some_and(|start| target.next_start(node, start).is_some());
@@ -324,18 +353,21 @@ impl Partition {
         if batches.is_empty() && !moves_start {
             return Ok(());
         }
+
         if let Err(refusal) = target.check_space(node) {
-            // Only the source's deletions can free the disk.
+            // Keep following the source's deletions, because nothing else frees the space of a copy.
             if let Some(start) = source_start.and_then(|start| target.next_start(node, start)) {
                 drop(timeout(SLOW_RETRY, target.group.copy_log_start(start, true)).await);
             }
             return Err(End::Failed(CopyError::DiskFull { message: refusal.message }));
         }
+
         let lost = session.position.get().saturating_sub(session.end.max(*first_offset).get());
         if lost > 0 {
             node.plane.metrics.removed(Removal::NotMirrored, lost);
             tracing::warn!(topic = %place.topic, partition = place.partition, lost, resumed_at = %session.position, "deleted offsets passed");
         }
+
         session.writer.send(Write { batches: Reserved::new(batches, budget).await, source_start }).await;
         session.end = next_offset;
         session.position = next_offset;

@@ -10,7 +10,8 @@ use tokio::task::JoinSet;
 
 use crate::run::Run;
 
-/// A task that ends at its first failure, or when this is dropped.
+/// The handle of a task that commits writes in order. The task ends at its first failure, because no later write would
+/// continue the log, or when the handle is dropped.
 pub(super) struct Writer {
     writes: mpsc::Sender<Write>,
     failure: oneshot::Receiver<ProduceError>,
@@ -44,6 +45,7 @@ impl Writer {
         self.writes.capacity() > 0
     }
 
+    /// Waits until a write can be queued.
     pub(super) async fn room(&self) {
         drop(self.writes.reserve().await);
     }

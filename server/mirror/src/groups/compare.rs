@@ -13,6 +13,7 @@ use crate::source::layout::Layout;
 /// The endings of the topics in which an application of Kafka Streams keeps its state, and its unfinished work.
 const STATE_ENDINGS: [&str; 2] = ["-changelog", "-repartition"];
 
+/// Reports the groups that depend on topics which are not copied, and those that commit in both clusters.
 pub(super) fn differences(run: &Run, groups: &[Wanted], layout: &Layout) -> Differences {
     let state = run.changes.state();
     // Another mirror, or an earlier promotion, may have brought a topic.
@@ -20,6 +21,7 @@ pub(super) fn differences(run: &Run, groups: &[Wanted], layout: &Layout) -> Diff
         layout.names().filter(|name| state.topic_by_name(name).is_none() && !run.selection.has_topic(name.as_str()));
     let uncopied: BTreeSet<&str> = uncopied.map(TopicName::as_str).collect();
     let remedy = format!("to copy these topics too, run: tidelog mirror alter {} --topics PATTERN", run.changes.name);
+
     let mut differences = Differences::default();
     for group in groups {
         let topics = || group.positions.values().map(|position| &position.topic);
@@ -28,6 +30,7 @@ pub(super) fn differences(run: &Run, groups: &[Wanted], layout: &Layout) -> Diff
             let message = format!("it will start without the state in {}", some_of(&of_state));
             differences.add(Difference::loss("group-state", message, &remedy).of_group(&group.id), topics());
         }
+
         let others = group.other_topics.iter().map(String::as_str);
         let others: BTreeSet<_> = others.filter(|name| uncopied.contains(name) && !of_state.contains(name)).collect();
         if !others.is_empty() {

@@ -26,7 +26,7 @@ use crate::delivery::{Delivery, Resumption};
 use crate::image::{CALL_TIMEOUT, Part, Parts};
 use crate::run::{Run, TopicCopy};
 
-/// How long a call is repeated. A queue that has had no room for this long will not get any.
+/// How long a call is repeated. A queue that has had no room for the state for this long will not get any.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 /// The import into one partition of a queue.
@@ -42,7 +42,7 @@ struct PartitionImport<'a> {
     resumption: Resumption,
 }
 
-/// Returns where the resting queues of a topic read on, if they have a state to import.
+/// Returns the offsets at which the resting queues of a topic continue to read, for those with a state to import.
 pub(super) fn positions(
     state: &MetadataState,
     parts: &Parts,
@@ -83,20 +83,23 @@ pub(super) async fn import(
             imports
                 .push(PartitionImport { run, client, queue: &resting.name, log, start, created_at, resumption }.run());
         }
+
         let omitted: Vec<_> = stream::iter(imports).buffered(AT_ONCE).try_collect().boxed().await?;
         omissions.extend(omitted.into_iter().flatten());
     }
     Ok(omissions)
 }
 
-/// Without a state, a queue starts at its first unsettled offsets, and skips nothing.
+/// Returns the stored state of a queue, or an empty one. With that, the queue starts at its first unsettled offsets,
+/// and skips nothing.
 fn delivery(parts: &Parts, queue: &Queue) -> Delivery {
     let stored = parts.get(Part::Queue(queue.topic_id, &queue.name));
     stored.and_then(|bytes| Delivery::decode(bytes).ok()).unwrap_or_default()
 }
 
 impl PartitionImport<'_> {
-    /// Returns an omission if the queue has to start at its first unsettled offset instead.
+    /// Imports the state. If the leader refuses it for good, moves the queue back to its first unsettled offset, so
+    /// that no job is skipped, and returns that as an omission.
     async fn run(self) -> Result<Option<String>, PromotionError> {
         let Self { queue, start, .. } = self;
         let partition = self.log.partition;
@@ -134,7 +137,7 @@ impl PartitionImport<'_> {
         self.call(|| queues_client::SEEK_QUEUE, request).await
     }
 
-    /// Calls the leader, which may not know the new queue yet.
+    /// Calls the leader. Repeats the call after any failure, because the leader may not know the new queue yet.
     async fn call<Q: Needs<SeekGroup> + Clone, R>(
         &self,
         method: impl Fn() -> Method<Q, R>,
@@ -143,6 +146,7 @@ impl PartitionImport<'_> {
         let node = self.run.node();
         let permit = Access::own(&node.plane.gate).permit(self.queue.clone());
         let permit = permit.map_err(|denied| ImportError::NoPermit(Box::new(denied.into())))?;
+
         let began = Instant::now();
         loop {
             let failure = match node.leadership(self.log).and_then(|leadership| leadership.leader) {

@@ -20,7 +20,7 @@ use crate::differences::some_of;
 use crate::image::{Part, Parts};
 use crate::run::{Run, TopicCopy, other_topics};
 
-/// The beginnings of the configs that depend on a cluster's own object store.
+/// The prefixes of the configs that depend on a cluster's own object store, and so are not imported.
 const OF_STORE: [&str; 2] = ["local_retention", "tier"];
 
 /// The configs that are set for the source, as the image stores them.
@@ -30,8 +30,8 @@ pub(crate) struct ClusterConfigs {
     pub(crate) configs: Vec<v1::NewConfig>,
 }
 
-/// Why the configs, the bindings or the logins cannot be imported. No retry would help, so the promotion goes on without
-/// them, and reports that.
+/// Why the configs, the bindings or the logins cannot be imported. No retry would help, so the promotion goes on
+/// without them, and reports that.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Omission {
     #[error("they were not copied")]
@@ -63,18 +63,20 @@ impl ClusterConfigs {
         wanted.into_iter().map(|(key, value)| ConfigChange { key, value }).collect()
     }
 
-    /// Returns those changes, or why a standby cannot make them.
+    /// Returns the changes of [`Self::differing`], or why a standby cannot make them.
     pub(crate) fn changes(&self, mirror: &Changes) -> Result<Vec<ConfigChange>, Omission> {
         let state = mirror.state();
         let changes = self.differing(&state);
         if changes.is_empty() {
             return Ok(changes);
         }
+
         // A new default could delete the records of topics that have nothing to do with the mirror.
         if other_topics(&state, &mirror.name).next().is_some() {
             let keys = some_of(&changes.iter().map(|change| change.key.as_str()).collect());
             return Err(Omission::AffectsOwnTopics { keys });
         }
+
         mirror.authorize(Operation::AlterConfigs, Resource::Cluster)?;
         let command = MetadataCommand::AlterClusterConfigs { changes: changes.clone() };
         state.validate(&command)?;
@@ -88,7 +90,7 @@ pub(crate) fn spared_users(definition: &MirrorDefinition, promoter: Option<&Name
     [&admin()].into_iter().chain(owner).chain(promoter).cloned().collect()
 }
 
-/// Imports all parts, and notes those that it cannot. Returns whether AMQP's topology is among the imported ones.
+/// Imports all parts, and adds those that it cannot import to `omissions`. Returns whether AMQP's topology is imported.
 pub(super) async fn import(
     run: &Run,
     id: u64,
@@ -128,7 +130,8 @@ pub(super) async fn import(
     Ok(bindings.is_ok())
 }
 
-/// The inner error is one that no later attempt would avoid.
+/// Imports AMQP's exchanges and bindings. After the outer error, the promotion tries again; after the inner one, it
+/// goes on without them.
 async fn import_amqp(
     run: &Run,
     copies: &[TopicCopy<'_>],
@@ -143,6 +146,7 @@ async fn import_amqp(
     });
     let topics = copies.iter().map(|copy| (copy.mirrored.source_id, copy.topic.id)).collect();
     let import = Import { saved, mode: ImportMode::Replace, queues: queues.collect(), topics };
+
     match run.amqp_topology.import(run.node(), import).await {
         Ok(imported) => {
             omissions.extend(imported.lost_queues.first().map(|first| {
@@ -161,19 +165,23 @@ fn login_changes(mirror: &Changes, source: &Security) -> Result<Vec<MirrorChange
     if source.users.is_empty() {
         return Ok(Vec::new());
     }
+
     let mut state = mirror.state();
     let promoter = state.mirrors().get(&mirror.name).and_then(|it| it.promoter.as_ref());
-    // The owner may have left since, and an admin who promotes could have taken the mirror over.
+    // The permission of the promoting user is enough: the owner may have left, and that user could take the mirror
+    // over.
     let decision =
         promoter.and_then(|it| state.security().decide(it, &Roles::Own, Operation::Alter, Resource::Security));
     if decision.is_none_or(|decision| decision.rule.effect != Effect::Allow) {
         mirror.authorize(Operation::Alter, Resource::Security)?;
     }
+
     let spared = spared_users(&mirror.definition, promoter);
     let own = state.security();
     let withdrawn = own.surplus(source, &spared).parts().into_iter().map(|part| MirrorChange::WithdrawLogins { part });
     let copied = own.lacking(source, &spared).parts().into_iter().map(|part| MirrorChange::CopyLogins { part });
     let changes: Vec<_> = withdrawn.chain(copied).collect();
+
     for change in &changes {
         let command = MetadataCommand::ChangeMirror { name: mirror.name.clone(), change: change.clone() };
         command.encode()?;

@@ -16,6 +16,7 @@ pub(crate) const BROKER: i8 = 4;
 pub(crate) const GROUP: i8 = 32;
 const TOPIC: i8 = 2;
 
+/// Kafka's source of a config that is set for the topic itself, and so is no default.
 const SET_FOR_TOPIC: i8 = 1;
 
 /// Kafka's value for no limit of a time.
@@ -40,7 +41,7 @@ const DECISIVE: [&str; 11] = [
 /// These are copied also if they are defaults of the source, unless they set no limit.
 const TIMESTAMP_LIMITS: [&str; 2] = ["message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"];
 
-/// The beginnings of the configs that depend on the source's brokers and object store.
+/// The prefixes of the configs that depend on the source's brokers and object store, and so are not copied.
 const LEFT_OUT: [&str; 4] = ["local.retention.", "min.insync.replicas", "remote.", "tier"];
 
 /// Why the configs of a topic are not copied.
@@ -137,6 +138,7 @@ fn converted(
         let message = format!("max.message.bytes is {bytes} at the source, and {TOPIC_BATCH_BYTES_MAX} here");
         differs(message, "check that no producer sends larger batches");
     }
+
     let mut configs = TopicConfigs::default();
     for (name, value) in wanted_values(described) {
         let failure = match change(ClusterVersion::FOURTH, topic, name, Some(value)) {
@@ -166,6 +168,7 @@ fn wanted_values(described: &[Described]) -> BTreeMap<&str, &str> {
     };
     let mut values: BTreeMap<&str, &str> =
         described.iter().filter(is_wanted).filter_map(|it| Some((it.name.as_str(), it.value.as_deref()?))).collect();
+
     // Kafka keeps everything of a topic without a policy.
     if values.get("cleanup.policy") == Some(&"") {
         values.extend([("cleanup.policy", "delete"), ("retention.ms", "-1"), ("retention.bytes", "-1")]);

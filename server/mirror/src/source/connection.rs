@@ -32,7 +32,8 @@ pub(super) struct Connection {
     stream: Box<dyn Stream>,
     versions: Vec<api_versions::ApiVersion>,
     correlation_id: i32,
-    /// What the source's file may lack, if the source hangs up.
+    /// Advice for the operator if the source closes the connection. Brokers do that without an error when a client
+    /// lacks TLS or a login.
     hint: &'static str,
 }
 
@@ -49,6 +50,7 @@ impl Connection {
         let unreachable =
             |error: io::Error| SourceError::Unreachable { address: address.to_owned(), reason: error.to_string() };
         let stream = connected.await.map_err(unreachable)?;
+
         let hint = if file.tls.is_none() { "; it may need tls = true" } else { "; it may need a client certificate" };
         let mut connection =
             Self { address: address.to_owned(), stream, versions: Vec::new(), correlation_id: 0, hint };
@@ -90,9 +92,11 @@ impl Connection {
         reader.end_struct().and_then(|()| reader.read()).map_err(|error| malformed(error.to_string()))
     }
 
+    /// Writes a request, and reads the bytes of its response.
     async fn exchange(&mut self, request: &[u8]) -> io::Result<Bytes> {
         in_time(self.stream.write_all(request)).await?;
         in_time(self.stream.flush()).await?;
+
         let length = in_time(self.stream.read_u32()).await? as usize;
         if length > RESPONSE_BYTES_MAX {
             return Err(io::Error::other("its response is not Kafka's protocol, or exceeds 128 MiB"));
@@ -122,6 +126,7 @@ impl Connection {
             let offered = if answer.mechanisms.is_empty() { "no logins".into() } else { answer.mechanisms.join(", ") };
             return Err(self.refused(format!("the mechanism is {name}, but it takes {offered}")));
         }
+
         let Some(mechanism) = login.scram else {
             return self.authenticate(format!("\0{}\0{}", login.user, login.password.expose())).await.map(drop);
         };

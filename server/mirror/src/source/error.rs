@@ -11,7 +11,8 @@ use tidelog_raft::metadata::AddressError;
 pub(crate) const OFFSET_OUT_OF_RANGE: i16 = 1;
 pub(crate) const UNKNOWN_TOPIC: i16 = 3;
 
-/// A failed request to the source. It can be cloned, because a `Source` repeats a recent failure instead of waiting again.
+/// A failed request to the source. It can be cloned, because a `Source` repeats a recent failure instead of waiting
+/// again.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum SourceError {
     #[error("the config mirror_sources_dir is not set; it names the directory with the file {0}.toml")]

@@ -61,11 +61,11 @@ impl Source {
         }
     }
 
-    /// Returns the committed offsets of a consumer group. Their leader epochs mean nothing here, and would make Java's
-    /// consumer wait for a leader with such an epoch.
+    /// Returns the committed offsets of a consumer group. It leaves out their leader epochs, because those belong to
+    /// the source: Java's consumer would wait here for a leader with such an epoch.
     pub(crate) async fn committed(&mut self, group: &SourceGroup) -> Result<Vec<Position>, SourceError> {
         let action = "fetch offsets";
-        // A running application always has an open transaction. The last one of a stopped application must end first.
+        // Wait for open transactions only in a group without members, because a running application always has one.
         let request = offset_fetch::Request {
             group_id: group.name.clone(),
             require_stable: !group.has_members,
@@ -75,6 +75,7 @@ impl Source {
         if response.error_code != GROUP_ID_NOT_FOUND {
             check(action, response.error_code)?;
         }
+
         let mut positions = Vec::new();
         for topic in response.topics {
             for answer in topic.partitions {
@@ -90,7 +91,8 @@ impl Source {
         Ok(positions)
     }
 
-    /// Returns the first unsettled offsets of a share group. Kafka may lack them for partitions without a settled record.
+    /// Returns the first unsettled offsets of a share group. Kafka may lack them for partitions without a settled
+    /// record.
     pub(crate) async fn unsettled(&mut self, group: &SourceGroup) -> Result<BTreeMap<String, Starts>, SourceError> {
         let action = "describe the offsets of a share group";
         let asked = share_offsets::DescribeShareGroupOffsetsRequestGroup { group_id: group.name.clone(), topics: None };

@@ -60,6 +60,7 @@ impl Layout {
         self.topics.get(name).map_or(0, |topic| u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX))
     }
 
+    /// Returns a partition with its leader. Fails if it has none.
     pub(crate) fn place(&self, name: &TopicName, partition: PartitionId) -> Result<Place, SourceError> {
         let no_leader = SourceError::Refused { action: "find the leader", code: 5 };
         let number = partition.get().cast_signed();

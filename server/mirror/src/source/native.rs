@@ -50,6 +50,7 @@ pub(crate) enum Kind {
     Tidelog(Native),
 }
 
+/// A gRPC client of a Tidelog source.
 #[derive(Debug)]
 pub(crate) struct Native(Client);
 
@@ -77,6 +78,7 @@ pub(crate) enum NativeError {
 }
 
 impl Kind {
+    /// Finds out what the source is, by the configs of `topics`. Connects to it if it is Tidelog.
     pub(crate) async fn find(source: &mut Source, topics: &[TopicName]) -> Result<Self, NativeError> {
         match source.is_tidelog(topics).await? {
             None => Ok(Self::Unknown),
@@ -127,11 +129,13 @@ impl Native {
         if queues.is_empty() {
             return Ok(Vec::new());
         }
+
         let scheduled = self.0.scheduled_queues().await?;
         let scheduled: BTreeSet<_> = scheduled.into_iter().map(|queue| queue.name).collect();
         let described = self.0.describe_queues(queues, TIMEOUT).await;
         let owners = self.0.queues_with_owners().await?;
         let owners: BTreeMap<_, _> = owners.into_iter().filter_map(|(it, owner)| Some((it.name, owner?))).collect();
+
         let mut reads = Vec::new();
         for queue in queues {
             let name = &queue.name;
@@ -140,7 +144,8 @@ impl Native {
         let mut all: Vec<_> = stream::iter(reads).buffered(QUEUES_AT_ONCE).collect().boxed().await;
 
         for queue in all.iter_mut().flatten().filter(|queue| queue.delivery.is_none()) {
-            // An older state in the image would hide the jobs that were reset since.
+            // The state cannot be copied. Remove any older one from the image, because it would hide jobs that were
+            // reset since.
             queue.delivery = Some(Bytes::new());
             let settled = described.get(queue.name.as_str()).map_or(0, settled_out_of_order);
             if settled > 0 {
@@ -191,6 +196,7 @@ impl Native {
 }
 
 impl Extent<'_> {
+    /// Decides who owns the copy of a queue or a schedule.
     fn owner(self, user: Option<String>, is_suspended: bool) -> Result<SourceOwner, NativeError> {
         Ok(match user.map(Name::new) {
             Some(user) if is_suspended => SourceOwner::Suspended(user?),
@@ -200,7 +206,7 @@ impl Extent<'_> {
     }
 }
 
-/// Exports the partitions that have unsettled jobs.
+/// Reads the delivery state of a queue. Only a partition with unsettled jobs needs a call.
 async fn delivery(queue: &Queue, described: &QueueDescription, extent: Extent<'_>) -> Result<Delivery, NativeError> {
     let mut partitions = Vec::new();
     for it in &described.partitions {
@@ -213,7 +219,7 @@ async fn delivery(queue: &Queue, described: &QueueDescription, extent: Extent<'_
     Ok(Delivery { partitions })
 }
 
-/// Counts the offsets after the first unsettled one of each partition that have no unsettled job.
+/// Counts the settled offsets after the first unsettled one of each partition. Without the state, their jobs repeat.
 fn settled_out_of_order(queue: &QueueDescription) -> u64 {
     let settled = queue.partitions.iter().map(|it| {
         let unsettled = it.undelivered + it.available + it.acquired + it.backoff + it.dead + it.delayed + it.blocked;

@@ -36,7 +36,8 @@ pub(crate) fn offset(number: i64) -> Option<Offset> {
 }
 
 impl Source {
-    /// Fetches from one leader. The first partitions get the room of the response.
+    /// Fetches from one leader. The source fills the response in the order of `positions`, so the last ones may get
+    /// nothing.
     pub(crate) async fn fetch(
         &mut self,
         address: &str,
@@ -64,6 +65,7 @@ impl Source {
             topics: topics.collect(),
             ..Default::default()
         };
+
         let response = self.call(address, &request, 13).await?;
         check("read", response.error_code)?;
 
@@ -83,13 +85,14 @@ impl Source {
         })
     }
 
-    /// Returns a bound of each of `places`, which belong to one topic.
+    /// Returns the start or the end of each partition, in their order. All must belong to one topic.
     pub(crate) async fn bounds(&mut self, places: &[Place], bound: Bound) -> Result<Vec<Offset>, SourceError> {
         let action = "list offsets";
         let mut by_leader = BTreeMap::<&str, Vec<&Place>>::new();
         for place in places {
             by_leader.entry(&place.address).or_default().push(place);
         }
+
         let mut found = BTreeMap::new();
         for (address, led) in by_leader {
             for led in led.chunks(ITEMS_MAX) {

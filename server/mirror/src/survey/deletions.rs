@@ -1,11 +1,12 @@
-//! Follows the deletion of AMQP queues on a standby. Applications delete them and declare them again, so a copy that stayed
-//! would block the name.
+//! Follows the deletion of AMQP queues on a standby. Applications delete them and declare them again, so a copy that
+//! stayed would block the name.
 //!
-//! A copy goes only if the standby has read the queue's removal in `__amqp`. That the source lacks a queue proves nothing,
-//! because it may run on an old copy of its disks. And the copy stays until all queues have the messages that the source
-//! had after that removal, because the queue may have forwarded its own to them.
+//! A copy goes only if the standby has read the queue's removal in `__amqp`. That the source lacks a queue proves
+//! nothing, because it may run on an old copy of its disks. And the copy stays until all queues have the messages that
+//! the source had after that removal, because the queue may have forwarded its own to them.
 //!
-//! A removal covers only the messages that the source still had. So a copy that has diverged from it stays for an operator.
+//! A removal covers only the messages that the source still had. So a copy that has diverged from it stays for an
+//! operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,7 @@ use crate::source::Source;
 use crate::source::layout::Layout;
 use crate::status;
 
-/// Ends the problem of a queue whose copy the standby is about to replace.
+/// The last words of the problem of a queue whose copy the standby is about to replace. Alerts ignore that problem.
 pub(crate) const DECLARED_AGAIN: &str = "its queue was deleted and declared again";
 
 #[derive(Default)]
@@ -95,7 +96,8 @@ fn has_diverged(copy: &TopicCopy<'_>) -> bool {
     copy.mirrored.stops.values().any(|stop| stop.cause == StopCause::Diverged)
 }
 
-/// Stops a copy that was longer than the source's topic, which can no longer refute that. Returns whether it was.
+/// Stops a copy that was longer than the source's topic. That topic is deleted now, so no later fetch can show that the
+/// source had all records. Returns whether the copy is stopped, and so must stay.
 async fn stop_if_in_doubt(run: &Run, copy: TopicCopy<'_>) -> Result<bool, ChangeError> {
     let reports = status::gather(run.node(), &run.progress, &run.changes.name, false).await.partitions;
     let mut of_topic = reports.iter().filter(|report| report.topic == copy.topic.name.as_str());
@@ -108,6 +110,7 @@ async fn stop_if_in_doubt(run: &Run, copy: TopicCopy<'_>) -> Result<bool, Change
     else {
         return Ok(false);
     };
+
     let offset = Offset::new(doubted.end_offset.unwrap_or(0).saturating_sub(1));
     let stop = Some(Stop { cause: StopCause::Diverged, offset, is_accepted: false });
     let partition = PartitionId::new(doubted.partition);

@@ -1,12 +1,13 @@
-//! Holds back the states of queues that the copy does not support yet.
+//! Holds back a new state of a queue until the records that it depends on are copied.
 //!
 //! A position may pass a job only once that job's dead letter is copied, and a schedule may pass a tick only once its
 //! task is. So a new state of a queue is held back until its topics have reached the ends that the source had after it.
 //!
-//! A redrive puts a job back into its queue, and then settles its dead letter. So a queue of dead letters is read before
-//! its queue, and its state is held back until that queue's state of the same round is stored.
+//! A redrive puts a job back into its queue, and then settles its dead letter. So a queue of dead letters is read
+//! before its queue, and its state is held back until that queue's state of the same round is stored.
 //!
-//! AMQP forwards a dead letter to any queue, and then settles it. So that state also waits for the topics of all queues.
+//! AMQP forwards a dead letter to any queue, and then settles it. So that state also waits for the topics of all
+//! queues.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ pub(super) type Ends = BTreeMap<LogIdentity, Offset>;
 /// The state of a queue, as one round has read it.
 pub(super) struct Reading {
     pub(super) queue: SourceQueue,
-    /// The ends that the source had afterwards.
+    /// The ends of the queue's topics at the source, read after the state. The copy must reach them first.
     pub(super) ends: Ends,
     round: u64,
 }
@@ -37,7 +38,7 @@ pub(super) struct Held {
     stored_rounds: BTreeMap<String, u64>,
     /// The last round for which the copy has reached the ends of all queues.
     reached_round: u64,
-    /// The oldest later round, and those ends.
+    /// The oldest round after `reached_round`, with the ends that all queues had in it.
     awaited: Option<(u64, Ends)>,
 }
 
@@ -93,8 +94,9 @@ impl Held {
         self.stored_rounds.extend(round.map(|round| (name.to_string(), round)));
     }
 
-    /// Returns the newest state of a queue that the copy supports, and its round, if that is a later one than before.
-    /// Configs, and moves backwards, never wait.
+    /// Returns the state of a queue to store: the newest one whose records are copied. Also returns the round that has
+    /// read it, unless the stored state must stay. Changed configs and moves backwards never wait, because they skip no
+    /// job.
     pub(super) fn choose(
         &mut self,
         state: &MetadataState,
@@ -105,6 +107,7 @@ impl Held {
         let last_round = name.as_str().strip_suffix(DLQ_SUFFIX).and_then(|main| self.stored_rounds.get(main));
         let last_round = last_round.map_or(self.round, |round| self.reached_round.min(*round));
         let is_reached = |reading: &Reading| reading.round <= last_round && has_reached(copied, &reading.ends);
+
         let held = self.readings.remove(&name);
         let resting = state.mirrors().resting_queue(&name);
         if resting.is_none() {
@@ -114,6 +117,7 @@ impl Held {
         if is_reached(&new) {
             return (new.queue, Some(new.round));
         }
+
         let mut queue = new.queue.clone();
         let (reached, waiting) = if held.as_ref().is_some_and(is_reached) { (held, None) } else { (None, held) };
         self.readings.insert(name, waiting.unwrap_or(new));

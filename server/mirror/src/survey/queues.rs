@@ -1,4 +1,4 @@
-//! Copies the queues of Tidelog, as resting queues.
+//! Copies the queues of a Tidelog source. Each becomes a *resting* queue here, which starts to run at the promotion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,6 +49,7 @@ impl Queues {
         }
     }
 
+    /// Reads all selected queues, and stores those that have changed.
     pub(super) async fn copy(
         &mut self,
         run: &Run,
@@ -64,6 +65,7 @@ impl Queues {
         let (of_letters, of_jobs): (Vec<_>, Vec<_>) = listings.partition(|queue| queue.name.ends_with(DLQ_SUFFIX));
         let listings = [&of_jobs[..], &of_letters[..]].concat();
         let topics: BTreeMap<_, _> = listings.iter().map(|queue| (queue.name.clone(), queue.topic.as_str())).collect();
+
         for name in unlisted::review(run, source, offer, &followed, problems).await? {
             self.stored.remove(&name);
         }
@@ -76,14 +78,18 @@ impl Queues {
         let mut changed = Vec::new();
         let mut differences = Differences::default();
         let began = Instant::now();
+        // Queues of dead letters are read first and stored last; `held` has the reason.
         let letters = native.read(&of_letters, extent, &mut differences).await?;
         let mut read = native.read(&of_jobs, extent, &mut differences).await?;
         read.extend(letters);
         self.reading_time = began.elapsed();
-        // The brokers themselves read the dead letters of AMQP.
+
+        // Members of a queue of dead letters do not delay a promotion, because for AMQP they are the brokers
+        // themselves.
         let busy = read.iter().flatten().filter(|it| it.has_members && !it.name.as_str().ends_with(DLQ_SUFFIX));
         *run.progress.busy_queues.lock() =
             busy.map(|it| running(it.name.as_str(), vec![it.topic.to_string()])).collect();
+
         for (listing, queue) in listings.iter().zip(read) {
             if queue.as_ref().is_ok_and(|queue| self.stored.get(&queue.name) == Some(queue)) {
                 self.held.note_unchanged(&queue?.name);
@@ -100,6 +106,7 @@ impl Queues {
                 Err(reason) => problems.push(format!("queue {} is not copied: {reason}", listing.name)),
             }
         }
+
         if self.has_deletions || changed.iter().any(|reading| reading.queue.name.as_str().ends_with(DLQ_SUFFIX)) {
             let names: BTreeSet<_> = of_jobs.iter().map(|queue| queue.topic.as_str()).collect();
             let all: Vec<_> = names.into_iter().filter_map(|name| followed.get(name).copied()).collect();
@@ -111,11 +118,12 @@ impl Queues {
                 Err(reason) => problems.push(format!("the state of dead letters is not copied: {reason}")),
             }
         }
+
         self.store_all(run, source, &offer.layout, changed, problems).await;
         Ok(differences)
     }
 
-    /// Stores as much of each changed queue as the copy supports.
+    /// Stores each changed queue, as far as the records that its state depends on are copied.
     async fn store_all(
         &mut self,
         run: &Run,
@@ -129,6 +137,7 @@ impl Queues {
         let logs: BTreeSet<_> = changed.iter().flat_map(|reading| reading.ends.keys().copied()).collect();
         let copied = mirrors::ends(run.node(), logs).await;
         let doubtful = doubt::doubtful(run, source, layout, &copied).await;
+
         for reading in changed {
             let Reading { queue, ends: needed, .. } = &reading;
             if needed.keys().any(|log| doubtful.contains(log)) {
@@ -141,6 +150,7 @@ impl Queues {
             {
                 problems.push(format!("queue {} is not copied: a partition has no leader here", queue.name));
             }
+
             let (queue, round) = self.held.choose(&resting, reading, &copied);
             match self.store(run, &queue).await {
                 Ok(()) => {
@@ -152,13 +162,15 @@ impl Queues {
         }
     }
 
-    /// Stores the first unsettled offsets before the rest of the state, which a promotion takes to be no newer.
+    /// Stores the first unsettled offsets in the metadata, and then the rest of the state in the image. The order
+    /// matters, because a promotion assumes that the image is not the newer one.
     async fn store(&mut self, run: &Run, queue: &SourceQueue) -> Result<(), SurveyError> {
         if let Some(excluded) = queue.dead_letter_topic.as_ref().filter(|topic| run.selection.excludes(topic.as_str()))
         {
             run.changes.create_dead_letters(queue, excluded).await?;
         }
         run.changes.put_queue(queue).await?;
+
         let topic_id = run.changes.state().mirrors().resting_queue(&queue.name).map(|resting| resting.topic_id);
         let Some((topic_id, delivery)) = topic_id.zip(queue.delivery.as_deref()) else { return Ok(()) };
         self.image.put(Part::Queue(topic_id, &queue.name), Some(delivery).filter(|bytes| !bytes.is_empty())).await?;
@@ -171,6 +183,7 @@ pub(super) fn running(name: &str, topics: Vec<String>) -> v1::MirroredGroup {
     v1::MirroredGroup { name: name.to_owned(), topics, has_members_at_source: true, ..Default::default() }
 }
 
+/// Returns the topics whose copies still follow the source.
 pub(super) fn followed<'a>(run: &'a Run, state: &'a MetadataState, layout: &Layout) -> Followed<'a> {
     let copies = run.topics_in(state, MirrorPhase::Copying).into_iter().filter(|copy| copy.follows(layout));
     copies.map(|copy| (copy.topic.name.as_str(), &**copy.topic)).collect()

@@ -60,7 +60,7 @@ impl ShareGroups<'_> {
         Ok(self.differences)
     }
 
-    /// Returns the mirrored topics that the group reads.
+    /// Stores a resting queue for each mirrored topic that the group reads, and returns those topics.
     async fn copy_group(
         &mut self,
         group: &SourceGroup,
@@ -71,6 +71,7 @@ impl ShareGroups<'_> {
         if by_topic.is_empty() {
             return Ok(Vec::new());
         }
+
         let configs = self.source.configs_of(&group.address, GROUP, &group.name).await?;
         if configs.is_none() {
             let message = "its configs cannot be read, so it gets default limits, and starts at the first record of \
@@ -80,6 +81,7 @@ impl ShareGroups<'_> {
                 .add(Difference::change("share-group", message, remedy).of_group(&group.name), by_topic.keys());
         }
         let configs = configs.unwrap_or_default();
+
         let id = GroupId::new(group.name.as_str())?;
         for (topic, known) in &by_topic {
             let topic = followed[topic.as_str()];
@@ -114,6 +116,7 @@ impl ShareGroups<'_> {
         if !skips_history || partitions().all(|partition| known.contains_key(&partition)) {
             return Ok(partitions().map(|partition| known.get(&partition).copied().unwrap_or(Offset::ZERO)).collect());
         }
+
         let ends = self.source.bounds(&self.layout.places(&topic.name)?, Bound::End).await?;
         let state = self.run.changes.state();
         let earlier = state.mirrors().resting_queue(queue).map_or(&[][..], |resting| &resting.starts);
@@ -125,7 +128,8 @@ impl ShareGroups<'_> {
         Ok(partitions().zip(ends).map(start).collect())
     }
 
-    /// Like the queue that a share group creates, this one does no more than Kafka does.
+    /// Returns the configs of the group's queue. They turn off backoffs and holds, which Kafka's share groups do not
+    /// have.
     fn queue_configs(&self, group: &GroupId, of_group: &GroupConfigs) -> Vec<ConfigChange> {
         let lock_ms = self.run.node().config.kafka_share_lock.as_millis().to_string();
         let mut configs = BTreeMap::from([
@@ -139,7 +143,8 @@ impl ShareGroups<'_> {
         configs.into_iter().map(|(key, value)| canonical_queue_config(key, Some(value.to_owned()))).collect()
     }
 
-    /// Creates the topic in which the queue keeps its dead letters, as that of a new group does if it may.
+    /// Creates the queue's dead-letter topic if the mirror's owner may, and returns its name. Reports a difference if
+    /// the group has such a topic at the source.
     async fn dead_letter_topic(
         &mut self,
         group: &GroupId,
@@ -152,6 +157,7 @@ impl ShareGroups<'_> {
             Ok(name)
         };
         let created: Result<TopicName, ShareGroupError> = created.await;
+
         let Some(former) = configs.get("errors.deadletterqueue.topic.name").filter(|name| !name.is_empty()) else {
             return created.ok();
         };

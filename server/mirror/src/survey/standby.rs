@@ -1,7 +1,7 @@
 //! Copies the logins, the cluster configs and AMQP's topology to the image of a standby.
 //!
-//! They do not wait for the records, because a revocation must not. If the source refuses one of them, its older copy
-//! is removed for the same reason.
+//! They are copied at once, however far the records are behind, so that a revoked login does not survive a promotion.
+//! For the same reason, the older copy of a part is removed if the source refuses to show that part.
 
 use std::collections::BTreeSet;
 
@@ -76,6 +76,7 @@ impl Standby {
             (Part::Amqp(self.id), amqp, NO_BINDINGS, &format!("allow its user to read topic {AMQP_TOPIC}")),
             (Part::Configs(self.id), configs, NO_CONFIGS, "allow its user describe-configs on the cluster"),
         ];
+
         for (part, read, missing, remedy) in parts {
             let value = match read {
                 Ok(value) if value.as_ref().is_none_or(|value| value.len() <= PART_BYTES_MAX) => value,
@@ -106,7 +107,7 @@ impl Standby {
         differences
     }
 
-    /// Returns `None` if this cluster must not have the source's secrets.
+    /// Reads the source's logins. Returns `None` if they must not be stored, because any client here could read them.
     async fn read_logins(
         &mut self,
         run: &Run,
@@ -138,6 +139,7 @@ impl Standby {
         Ok(stored)
     }
 
+    /// Reads the new records of `__amqp`, and returns the topology to store. Notes the queues that they remove.
     async fn read_amqp(&mut self, run: &Run, native: &Native) -> Result<Option<Bytes>, Unreadable> {
         let topology = &run.amqp_topology;
         let mut amqp = self.amqp.take().unwrap_or_default();
@@ -146,7 +148,7 @@ impl Standby {
             amqp = Amqp::default();
         }
         if amqp.next_offset != records.end || records.is_whole {
-            // These include the entries that the new records remove.
+            // `written` ignores tombstones, so its difference from `latest` is what the new records remove.
             let mut written = amqp.latest.clone();
             while let Some(record) = records.next().await? {
                 let key = record.key.unwrap_or_default();
@@ -177,6 +179,7 @@ impl Standby {
             let remedy = format!("to copy them, run: tidelog mirror alter {} --topics PATTERN", run.changes.name);
             differences.add_general(Difference::loss("amqp-queues", message, remedy));
         }
+
         let copies = run.topics_in(&state, MirrorPhase::Copying);
         let orphans: BTreeSet<_> =
             copies.iter().filter(|copy| !copy.follows(layout)).map(|copy| copy.topic.id).collect();
@@ -203,7 +206,7 @@ impl Standby {
         plain.retain(|topic| layout.topic_id(&topic.name).is_err());
         let remedy = "delete those that it has deleted";
         if !of_queues.is_empty() {
-            // After the way back, these may be the frozen originals of queues that the source has finished and deleted.
+            // After a failback, these may be the frozen originals of queues that the source has finished and deleted.
             let names = some_of(&of_queues.iter().map(|topic| topic.name.as_str()).collect());
             let message = format!("this cluster keeps topics of its own, whose queues may repeat jobs: {names}");
             differences.add_general(Difference::loss("own-queues", message, remedy));
@@ -216,7 +219,8 @@ impl Standby {
     }
 }
 
-/// Reports a source that hides topics, groups or queues. Its lists lack them without a word, so this asks for one by name.
+/// Reports a source that hides topics, groups or queues from the mirror's user. A listing leaves those out without an
+/// error, so this asks for one by name.
 pub(super) async fn check_all_is_shown(
     source: &mut Source,
     layout: &Layout,
@@ -227,6 +231,7 @@ pub(super) async fn check_all_is_shown(
     let answer = source.layout(Some(std::slice::from_ref(&topic))).await?.topic_id(&topic);
     let shows_topics = answer.err().is_none_or(|error| error.is_topic_gone());
     let shows_groups = source.shows_group(address, ANY_NAME).await?;
+
     for (is_shown, things, rule) in
         [(shows_topics, "topics", "read on 'topic:*'"), (shows_groups, "groups and queues", "describe on 'group:*'")]
     {
@@ -247,7 +252,7 @@ async fn read_configs(run: &Run, native: &Native, differences: &mut Differences)
     Ok(Some(configs.encode_to_vec().into()))
 }
 
-/// Reports who can log in on only one side after a promotion.
+/// Reports the users and tokens that can log in on only one side after a promotion.
 fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, differences: &mut Differences) {
     let mut differs =
         |message: String, remedy: &str| differences.add_general(Difference::change("logins", message, remedy));
@@ -259,6 +264,7 @@ fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, di
     if source.users.is_empty() {
         return;
     }
+
     let surplus = own.surplus(source, spared);
     if !surplus.users.is_empty() {
         let names = some_of(&surplus.users.keys().map(Name::as_str).collect());
@@ -267,6 +273,7 @@ fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, di
             "to keep one, create it there",
         );
     }
+
     let is_gone =
         |name: &&Name| **name != admin() && own.enabled_user(name).is_some() && source.enabled_user(name).is_none();
     for owner in spared.iter().filter(is_gone) {
@@ -274,6 +281,7 @@ fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, di
             format!("user {owner} stays, as it owns the mirror, although the source lacks or has disabled it");
         differs(message, "if that user has left, let another admin run: tidelog mirror alter");
     }
+
     let unknown =
         source.tokens.iter().filter(|(id, token)| spared.contains(&token.user) && !own.tokens.contains_key(id));
     let holders: BTreeSet<_> = unknown.map(|(_, token)| token.user.as_str()).collect();

@@ -28,6 +28,7 @@ pub(super) async fn review(
     let copies: BTreeMap<_, _> = copies.into_iter().map(|copy| (copy.topic.id, copy)).collect();
     let listed: BTreeMap<_, _> = offer.queues.iter().map(|it| (it.name.as_str(), it.topic.as_str())).collect();
     let address = offer.layout.brokers.values().next().ok_or(SurveyError::NoBroker)?;
+
     let mut changes = Vec::new();
     let mut missing = Vec::new();
     for queue in state.mirrors().resting_queues() {
@@ -37,13 +38,17 @@ pub(super) async fn review(
         let is_followed = followed.contains_key(topic);
         let forget = (name, MirrorChange::ForgetQueue { name: name.clone() });
         match listed.get(name.as_str()) {
+            // The source still has the queue.
             Some(listed) if *listed == topic => {}
+            // Its topic is no longer followed. The queue stays with the copy, and loses its schedules once the topic is
+            // known to be deleted.
             None if !is_followed && queue.schedules.is_empty() => {}
             _ if !is_followed && !is_deleted(source, copy).await? => {}
             None if !is_followed => {
                 let queue = Queue { schedules: SortedMap::new(), ..Queue::clone(queue) };
                 changes.push((name, MirrorChange::CopyQueue { queue }));
             }
+            // The name belongs to a new queue on another topic, or the mirror no longer selects it.
             _ if !is_followed || !run.selection.has_queue(name.as_str()) => changes.push(forget),
             None if !source.shows_group(address, name.as_str()).await? => {
                 problems.push(format!("queue {name} is no longer copied: the source's user may not describe it"));
@@ -51,6 +56,8 @@ pub(super) async fn review(
             _ => missing.push((&**copy.topic, forget)),
         }
     }
+
+    // A source that has lost records may have lost the queue with them, instead of deleting it.
     let topics: Vec<_> = missing.iter().map(|(topic, _)| *topic).collect();
     let doubtful = doubt::doubtful_topics(run, source, &offer.layout, &topics).await;
     for (topic, (name, forget)) in missing {
@@ -60,6 +67,7 @@ pub(super) async fn review(
             changes.push((name, forget));
         }
     }
+
     let mut changed = Vec::new();
     for (name, change) in changes {
         tracing::info!(mirror = %run.changes.name, queue = %name, "the source no longer has a resting queue");
@@ -69,7 +77,8 @@ pub(super) async fn review(
     Ok(changed)
 }
 
-/// Asks for a topic by its name, because a listing also lacks those that the user may not describe.
+/// Checks whether the source has deleted a topic. It asks by name, because a listing also lacks the topics that the
+/// user may not describe.
 pub(super) async fn is_deleted(
     source: &mut Source,
     TopicCopy { topic, mirrored }: TopicCopy<'_>,

@@ -43,7 +43,7 @@ pub(crate) enum ReadFailure {
 
 /// The new records of `__amqp`.
 pub(crate) struct AmqpRecords {
-    /// Whether these are all records, so that the earlier ones no longer count.
+    /// Whether the records begin at the start of the topic, so that they replace all that was read before.
     pub(crate) is_whole: bool,
     pub(crate) end: Offset,
     reader: Option<Consumer>,
@@ -69,6 +69,7 @@ impl Native {
             }
             range => range?,
         };
+
         let end = range.high_watermark;
         let is_whole = !(range.log_start_offset..=end).contains(&from);
         let from = if is_whole { range.log_start_offset } else { from };
