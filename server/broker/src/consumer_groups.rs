@@ -14,7 +14,9 @@
 //! - `share`: the members of share groups, which read queues
 //! - `commits`: which offsets a member may commit
 //! - `pattern`: subscriptions by a regular expression
-//! - `expiry`: deletes groups that have been empty for too long
+//! - `consumer_protocol`: the subscriptions and assignments in the messages of classic members
+//! - `expiry`: decides which groups have been empty for too long
+//! - `deleted_topics`: deletes the offsets of deleted topics
 //! - `copied`: keeps the groups that a mirror has copied
 //! - `lag`: computes the lag of groups, kept in `group_lags`
 //! - `coordinator_topic`: creates `__coordinator` and adds its replicas
@@ -156,10 +158,10 @@ pub struct Groups {
     /// The members' sessions; `None` while this broker does not lead the partition. Hold this lock only briefly, and
     /// never together with the lock of the replicated state.
     sessions: Mutex<Option<Sessions>>,
-    /// The groups of Kafka clients, with the same rules as for `sessions`.
+    /// The groups with the classic protocol. The rules for `sessions` apply to this lock too.
     classic: Mutex<Option<ClassicGroups>>,
     share: ShareMembers,
-    /// Wakes the coordinator's task when a group of Kafka clients has changed.
+    /// Wakes the coordinator's task when a classic group has changed.
     wake_classic: Notify,
     /// The cache of compiled topic patterns. Used only by the coordinator's task.
     patterns: Mutex<Patterns>,
@@ -171,7 +173,7 @@ pub struct Groups {
     /// Snapshots of the replicated state from the last two periodic cleanups, each with its time, oldest first. They
     /// show how fast each group's offsets advance.
     earlier: Mutex<VecDeque<(i64, CoordinatorState)>>,
-    /// Written by the tasks of mirrors, and read in the periodic cleanups.
+    /// The groups that the sources of mirrors have. The mirrors write it, and the periodic cleanup keeps these groups.
     pub(crate) at_sources: Mutex<SourceGroups>,
     /// When this broker's leadership was last confirmed.
     confirmed: watch::Sender<Option<Instant>>,
@@ -180,6 +182,7 @@ pub struct Groups {
 }
 
 impl Groups {
+    /// Coordinates the groups in each epoch in which this broker leads their partition.
     async fn run(self: Arc<Self>) {
         let mut leadership = self.coordinator.leadership();
         loop {
@@ -190,6 +193,7 @@ impl Groups {
                 sleep(RETRY).await;
                 continue;
             }
+
             let now = Instant::now();
             let sessions = self.coordinator.look(|groups| {
                 let members =
@@ -199,6 +203,7 @@ impl Groups {
             *self.sessions.lock() = Some(sessions);
             let classic = self.coordinator.look(|groups| ClassicGroups::restored(groups, now));
             *self.classic.lock() = Some(classic);
+
             let is_over = leadership.wait_for(|leadership| !leadership.is_serving || leadership.epoch != led.epoch);
             tokio::select! {
                 _ = is_over => {}
@@ -207,6 +212,7 @@ impl Groups {
                 () = self.confirm() => {}
                 () = self.tidy() => {}
             }
+
             // Dropping the sessions ends every member's stream.
             *self.sessions.lock() = None;
             *self.classic.lock() = None;
@@ -271,6 +277,7 @@ impl Groups {
         self.coordinator.look(|groups| groups.group(group_id).is_some_and(|group| group.member(member_id).is_some()))
     }
 
+    /// Checks whether all brokers understand the commands of cluster version 4.
     fn has_fourth_version(&self) -> bool {
         self.metadata.borrow().cluster_version() >= Some(ClusterVersion::FOURTH)
     }
@@ -295,6 +302,7 @@ impl Groups {
                 busy.insert(group_id.clone());
                 balancing.push(self.balance(group_id));
             }
+
             tokio::select! {
                 () = self.wake.notified() => {}
                 Some(group_id) = balancing.next() => drop(busy.remove(&group_id)),
@@ -318,6 +326,7 @@ impl Groups {
         if topics.is_empty() {
             return;
         }
+
         let connected = self.sessions.lock().as_ref().map_or_default(Sessions::group_ids);
         let is_affected = |group_id: &GroupId| {
             self.stored(group_id).is_some_and(|group| rebalance::subscribes(&group, &topics, &mut self.patterns.lock()))
@@ -354,6 +363,7 @@ impl Groups {
                 }
                 GroupChange::Assign { transfers, partition_counts }
             };
+
             let is_rebalance = matches!(change, GroupChange::Assign { .. });
             match self.change(&group_id, change).await {
                 Ok(_) if is_rebalance => drop(self.rebalances.inc()),
@@ -390,6 +400,7 @@ impl Groups {
             )
         };
         let Some(group) = group else { return Plan::default() };
+
         let mut patterns = self.patterns.lock();
         let assigned = LazyCell::new(|| {
             let topics = group.owners().filter_map(|(partition, _)| metadata.topic(partition.topic_id));
@@ -401,8 +412,10 @@ impl Groups {
             None => assigned.contains(topic),
         };
         let mut plan = rebalance::plan(&group, &metadata, &mut patterns, &given_up, &may_read);
+
         if let Some(sessions) = self.sessions.lock().as_mut() {
-            // An assignment carries the offset at which reading starts, so it waits for the owner's own transaction too.
+            // An assignment carries the offset at which reading starts, so it waits for the owner's own transaction
+            // too.
             withheld.extend(unstable.into_iter().filter(|partition| {
                 group
                     .owner(*partition)
@@ -433,7 +446,7 @@ impl Groups {
         matches!(timeout(CONFIRM_TIMEOUT, self.coordinator.confirm()).await, Ok(Ok(())))
     }
 
-    /// Periodically deletes the groups that have been empty for too long.
+    /// Periodically deletes the groups that have been empty for too long, and takes the snapshots in `earlier`.
     async fn tidy(&self) {
         let mut idle_groups = IdleGroups::default();
         self.earlier.lock().clear();
@@ -448,6 +461,7 @@ impl Groups {
                 earlier.push_back(now);
             }
             sleep(TIDY_INTERVAL).await;
+
             let Some(running) = self.clock.running() else { continue };
             let Some(retention) = self.defaults.borrow().offsets_retention() else { continue };
             let mirrors = Arc::clone(self.metadata.borrow().mirrors());
@@ -458,6 +472,7 @@ impl Groups {
                 let idle = idle.map(|(id, group)| (id.clone(), group.last_active_ms(), group.offsets().len() > 0));
                 idle_groups.expired(idle, retention, &running, Instant::now())
             });
+
             for (group_id, last_active_ms) in expired {
                 // The deletion is rejected if the group becomes active in the meantime.
                 match self.change(&group_id, GroupChange::Delete { inactive_since_ms: Some(last_active_ms) }).await {

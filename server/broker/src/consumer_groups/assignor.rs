@@ -43,19 +43,23 @@ impl AssignmentInput<'_> {
         }
     }
 
+    /// Checks whether a member subscribes to the topic of a partition.
     fn wants(&self, member: usize, partition: usize) -> bool {
         self.members[member].topics.contains(&self.partitions[partition].identity.topic_id)
     }
 
+    /// Checks whether a partition has a replica in the member's rack.
     fn is_near(&self, member: usize, partition: usize) -> bool {
         self.members[member].rack.is_some_and(|rack| self.partitions[partition].racks.contains(rack))
     }
 
+    /// Gives each subscriber of a topic a consecutive range of its partitions.
     fn range(&self) -> Vec<Option<usize>> {
         let mut by_topic: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
         for (place, partition) in self.partitions.iter().enumerate() {
             by_topic.entry(partition.identity.topic_id).or_default().push(place);
         }
+
         let mut readers = vec![None; self.partitions.len()];
         for partitions in by_topic.into_values() {
             let members: Vec<usize> =
@@ -69,6 +73,7 @@ impl AssignmentInput<'_> {
         readers
     }
 
+    /// Deals out the partitions in order, each to the next member that subscribes to its topic.
     fn round_robin(&self) -> Vec<Option<usize>> {
         let mut turn = 0;
         let next = |partition| {
@@ -96,6 +101,7 @@ impl AssignmentInput<'_> {
                 held[*reader].insert(partition);
             }
         }
+
         for (partition, reader) in readers.iter_mut().enumerate() {
             if reader.is_none() {
                 let wanting = (0..self.members.len()).filter(|member| self.wants(*member, partition));
@@ -106,6 +112,7 @@ impl AssignmentInput<'_> {
                 *reader = least;
             }
         }
+
         while let Some((partition, from, to)) = self.next_move(&held) {
             held[from].remove(&partition);
             held[to].insert(partition);

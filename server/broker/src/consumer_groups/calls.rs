@@ -82,6 +82,7 @@ pub async fn list_groups(
     let name = request.topic.as_deref().filter(|name| access.sees_topic(name));
     let name = name.and_then(|name| TopicName::new(name).ok());
     let topic_id = name.and_then(|name| node.metadata.state().borrow().topic_by_name(&name).map(|topic| topic.id));
+
     let mut listed = Vec::new();
     let mut active = 0;
     for groups in node.all_groups() {
@@ -106,6 +107,7 @@ pub async fn list_groups(
         let message = "a group coordinator has no leader now, so its groups would be missing from the list";
         return Err(v1::Error::new(ErrorCode::CoordinatorLoadInProgress, message).into());
     }
+
     let is_of_topic = request.topic.is_some();
     listed.retain(|group| !(is_of_topic && group.offsets.is_empty()) && access.sees_group(&group.group_id));
     listed.sort_by(|a, b| a.group_id.cmp(&b.group_id));
@@ -129,6 +131,7 @@ pub async fn delete_offsets(
     let partitions = partitions(&request.partitions).map_err(|error| refused_field(error, ""))?;
     let metadata = groups.metadata.borrow().clone();
     partitions.iter().try_for_each(|it| check_readable(&metadata, &access, &TopicSelector::Id(it.topic_id)))?;
+
     let change = GroupChange::DeleteOffsets { partitions: partitions.into_iter().collect() };
     let outcome = groups.change(&group_id, change).await.map_err(|error| coordinate_error(&error))?;
     let refused = match outcome {
@@ -183,6 +186,7 @@ async fn serve(
         Either::Left((membership, _)) => membership?,
         Either::Right(((), _)) => return Err(crate::reply_error::shutting_down()),
     };
+
     // Release the node before the long-lived stream is served: the broker cannot shut down while a stream holds a
     // reference to it.
     drop(node);
@@ -214,6 +218,8 @@ fn describe(
         topic_pattern: member.pattern.clone(),
     };
     let mut members: Vec<v1::GroupMember> = group.members().map(member).collect();
+
+    // The coordinator knows the owners that it has assigned. Those of a classic group are in its members' assignments.
     let mut owners: BTreeMap<LogIdentity, &MemberId> =
         group.owners().map(|(it, owner)| (it, &owner.member_id)).collect();
     for (member_id, member) in group.generation().into_iter().flat_map(|generation| &generation.members) {
@@ -240,6 +246,7 @@ fn describe(
             ..v1::GroupMember::default()
         });
     }
+
     let partitions: BTreeSet<LogIdentity> = owners.keys().copied().chain(group.offsets().map(|(it, _)| it)).collect();
     let partition = |partition: LogIdentity| v1::GroupPartition {
         topic_id: id_bytes(partition.topic_id),
@@ -254,6 +261,7 @@ fn describe(
     let mut partitions: Vec<v1::GroupPartition> = partitions.into_iter().map(partition).collect();
     partitions.retain(|partition| partition.topic.is_empty() || access.sees_topic(&partition.topic));
     partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+
     v1::DescribeGroupResponse {
         coordinator_id: 0,
         epoch: group.epoch().get().get(),

@@ -42,7 +42,7 @@ use crate::access::Access;
 /// The interval of the timers while a group rebalances.
 const REBALANCE_TICK: Duration = Duration::from_millis(50);
 
-/// The memory of one coordinator for all its groups.
+/// The most memory that one coordinator uses for all its classic groups.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The strategies whose members need nothing from an assignment but its partitions.
@@ -55,7 +55,8 @@ const NO_LEADER: &str = "coordinator";
 #[derive(Debug)]
 pub struct ClassicGroups {
     groups: BTreeMap<GroupId, ClassicGroup>,
-    /// The groups that change their protocol, each with its conversion until that has begun. Their timers pause.
+    /// The groups that are changing their protocol; their timers pause. Each has its conversion until the coordinator's
+    /// task takes it.
     converting: BTreeMap<GroupId, Option<Conversion>>,
     /// The size of all groups at the last tick, and of the joins since then.
     bytes: usize,
@@ -93,7 +94,8 @@ impl ClassicGroups {
         if self.converting.contains_key(group_id) { Err(Refusal::NotCoordinator) } else { Ok(()) }
     }
 
-    /// Returns the group for a join, which may be new. Its generations continue those of `stored`.
+    /// Returns the group that a member joins, and creates it if necessary. A new group continues the generation numbers
+    /// of `stored`.
     pub fn joinable(
         &mut self,
         group_id: &GroupId,
@@ -112,7 +114,8 @@ impl ClassicGroups {
 }
 
 impl Groups {
-    /// Calls `work` with the classic groups. `wakes` must be set if that may begin a rebalance or need a write.
+    /// Calls `work` with the classic groups. Set `wakes` if it may begin a rebalance or need a write, so that the
+    /// coordinator's task sees the change.
     pub fn with_classic<T>(
         &self,
         wakes: bool,
@@ -157,6 +160,7 @@ impl Groups {
                     |group: &ClassicGroup| if group.phase() == Phase::Preparing { REBALANCE_TICK } else { TICK };
                 tick = groups.values().map(interval).min();
             }
+
             tokio::select! {
                 () = self.wake_classic.notified() => {}
                 Some(()) = writes.next() => {}
@@ -166,6 +170,7 @@ impl Groups {
         }
     }
 
+    /// Replicates a group's generation, and then answers the members that wait for it.
     async fn write_generation(&self, group_id: GroupId, write: Write) {
         let (number, members) = write.generation.as_ref().map_or((0, 0), |it| (it.number, it.members.len()));
         let keeps_empty = self.metadata.borrow().cluster_version() >= Some(ClusterVersion::THIRD);
@@ -175,6 +180,7 @@ impl Groups {
         } else {
             GroupChange::SetGeneration { generation: write.generation.clone(), time_ms: self.clock.now_ms() }
         };
+
         let outcome = match self.change(&group_id, change).await {
             Ok(_) | Err(CoordinateError::Refused(GroupError::UnknownGroup { .. })) => {
                 tracing::debug!(group = %group_id, generation = number, members, "Kafka group rebalanced");
@@ -197,6 +203,7 @@ impl Groups {
                 Err(Refusal::TooLarge)
             }
         };
+
         if let Some(group) = self.classic.lock().as_mut().and_then(|classic| classic.groups.get_mut(&group_id)) {
             group.written(&write, outcome, Instant::now());
         }
@@ -208,7 +215,7 @@ impl Groups {
 /// The coordinator's task commits a conversion, so that a caller that disconnects cannot leave it half done. Meanwhile,
 /// classic requests for the group get an error that clients retry.
 impl Groups {
-    /// Checks whether a group has members, and all of them are in the classic protocol's own rebalances.
+    /// Checks whether a group has members, and all of them use the classic protocol with a leader of their own.
     pub(crate) fn is_classic(&self, group_id: &GroupId) -> bool {
         self.assigned_group(group_id).is_none()
             && self.with_classic(false, |classic| Ok(classic.get(group_id).is_some())) == Ok(true)
@@ -230,6 +237,7 @@ impl Groups {
         if !self.has_fourth_version() {
             return Err(refused("converting it needs cluster version 4; run: tidelog cluster upgrade"));
         }
+
         let group = self.stored(group_id);
         let generation = group.as_ref().and_then(|group| group.generation()).ok_or(HeartbeatError::Changing)?;
         let change = upgraded(&self.metadata.borrow(), generation, member_id, member);
@@ -238,6 +246,7 @@ impl Groups {
             // The members in memory must be the stored ones.
             group.is_some_and(|it| it.phase() == Phase::Stable && it.is_written() && it.is_generation(generation))
         };
+
         match self.convert(group_id, change, is_ready).await {
             Some(Ok(())) => Ok(()),
             Some(Err(CoordinateError::TooLarge(_) | CoordinateError::Refused(GroupError::Limit { .. }))) => {
@@ -270,6 +279,7 @@ impl Groups {
             leader,
             members: members.collect(),
         };
+
         let change = GroupChange::Downgrade { epoch: group.epoch(), generation };
         self.convert(group_id, change, |group| group.is_none()).await == Some(Ok(()))
     }
@@ -294,6 +304,7 @@ impl Groups {
         converted.await.ok()
     }
 
+    /// Replicates a conversion, and brings the classic group in memory in line with its outcome.
     async fn commit_conversion(&self, group_id: GroupId, conversion: Conversion) {
         // Both commands name the state that they replace, so a repetition changes nothing.
         let outcome = loop {
@@ -302,6 +313,7 @@ impl Groups {
                 outcome => break outcome.map(drop),
             }
         };
+
         let stored = self.stored(&group_id);
         let generation = stored.as_ref().and_then(|group| group.generation());
         if let Some(classic) = self.classic.lock().as_mut() {
@@ -315,6 +327,7 @@ impl Groups {
                 classic.groups.remove(&group_id);
             }
         }
+
         if outcome.is_ok() {
             let protocol = if generation.is_some() { "classic" } else { "consumer" };
             tracing::info!(group = %group_id, protocol, "Kafka group converted");
@@ -347,6 +360,7 @@ impl Groups {
             tracing::warn!(group = %group_id, "classic member refused: a mixed group needs tidelog cluster upgrade");
             return Err(Refusal::InconsistentProtocol);
         }
+
         let shared = group.members().find_map(|(_, member)| member.classic.as_ref());
         let chosen = protocols.into_iter().find(|(name, _)| shared.is_none_or(|role| role.protocol == *name));
         let (protocol, subscription) =
@@ -355,6 +369,7 @@ impl Groups {
         let role = ClassicRole { generation, protocol: protocol.clone() };
         let mut member = converted(&member, &subscription, role).ok_or(Refusal::InconsistentProtocol)?;
         member.topics.retain(|topic| access.may(Operation::Describe, Resource::Topic(topic.as_str())));
+
         let holder = member.instance_id.as_ref().and_then(|instance_id| group.instance(instance_id));
         if !is_new && holder.is_some_and(|holder| *holder != member_id) {
             return Err(Refusal::Fenced);
@@ -367,6 +382,7 @@ impl Groups {
         if self.is_late(group_id, &member_id) {
             return Err(Refusal::UnknownMember);
         }
+
         if group.member(&member_id) != Some(&member) {
             let change = GroupChange::JoinLarge { member_id: member_id.clone(), member: member.clone() };
             self.change(group_id, change).await.map_err(|error| match error {
@@ -374,6 +390,7 @@ impl Groups {
                 _ => Refusal::NotCoordinator,
             })?;
         }
+
         let owned = consumer_protocol::resolve(&self.metadata.borrow(), consumer_protocol::owned(&subscription));
         let opened = self.with_sessions(|sessions| {
             sessions.open(group_id, &member_id, (&member, access.clone()), Instant::now());
@@ -404,6 +421,7 @@ impl Groups {
             // Without an assignment in time, the member joins again.
             drop(timeout(10 * TICK, planned.wait_for(Option::is_some)).await);
         }
+
         let partitions = self.with_sessions(|sessions| sessions.sync_classic(group_id, member_id, Instant::now()));
         let partitions = partitions.ok_or(Refusal::NotCoordinator)??;
         let assignment = consumer_protocol::encode_assignment(&self.metadata.borrow(), &partitions);
@@ -466,6 +484,7 @@ fn upgraded(
     if generation.protocol_type != CONSUMER || has_user_data && !PLAIN_STRATEGIES.contains(&&*generation.protocol) {
         return None;
     }
+
     let role = ClassicRole { generation: generation.number, protocol: generation.protocol.clone() };
     let mut members = BTreeMap::new();
     let mut owners = BTreeMap::new();
@@ -482,6 +501,7 @@ fn upgraded(
         }
     }
     members.insert(joining_id.clone(), joining);
+
     let topics = owners.keys().filter_map(|partition| metadata.topic(partition.topic_id));
     let partition_counts = topics.map(|topic| (topic.id, topic.partition_count())).collect();
     let transfers = owners.into_iter().map(|(partition, to)| Transfer { partition, from: None, to: Some(to.clone()) });

@@ -30,12 +30,14 @@ impl Groups {
                 self.with_classic(false, |classic| classic.existing(group_id)?.commit(claim, Instant::now()))?;
             return Ok(Author { by: StagedBy::Generation(generation), is_stale: false });
         };
+
         let member_id = claim.member_id.clone().ok_or(Refusal::UnknownMember)?;
         if group.member(&member_id).ok_or(Refusal::UnknownMember)?.classic.is_some() {
             check_claim(&group, claim)?;
             return Ok(Author { by: StagedBy::CurrentMember(member_id), is_stale: false });
         }
-        // No member has owned a partition since the first epoch, so an unknown one commits nothing.
+
+        // An unknown epoch becomes epoch 0. No member has owned a partition since then, so its commit is refused.
         let epoch = full_epoch(claim.generation, group.epoch()).unwrap_or(GroupEpoch::new(RaftIndex::ZERO));
         let latest =
             self.sessions.lock().as_mut().and_then(|it| Some(it.handover(group_id, &member_id)?.as_ref()?.epoch()));
@@ -46,8 +48,8 @@ impl Groups {
         Ok(Author { by: StagedBy::CurrentMember(member_id), is_stale })
     }
 
-    /// Removes the offsets that a member has read in a deleted topic. Its request has only names, and in a new topic of
-    /// that name, these offsets would skip records.
+    /// Removes the offsets that a member has read in a deleted topic. Its request names topics only by their names, so
+    /// these offsets would go to a new topic of the same name, and skip its records.
     pub fn without_deleted(&self, group_id: &GroupId, by: &StagedBy, mut offsets: Offsets) -> Offsets {
         if let StagedBy::CurrentMember(member_id) | StagedBy::Member(Committer { member_id, .. }) = by
             && let Some(group) = self.stored(group_id)
@@ -68,6 +70,7 @@ impl Groups {
         let deleted = group.owned_by(member_id).filter(|owned| metadata.topic(owned.topic_id).is_none());
         let deleted: BTreeSet<_> = deleted.map(|owned| owned.partition).collect();
         let Some(member) = group.member(member_id).filter(|_| !deleted.is_empty()) else { return };
+
         let mut sessions = self.sessions.lock();
         let Some(Some(handover)) = sessions.as_mut().and_then(|it| it.handover(group_id, member_id)) else { return };
         offsets.retain(|named, _| {

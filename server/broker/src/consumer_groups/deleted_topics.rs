@@ -8,7 +8,7 @@ use super::Coordination;
 use crate::removal::Removal;
 use crate::replicas::Node;
 
-/// Deletes such offsets from the groups that this broker coordinates.
+/// Deletes the offsets of deleted topics from the groups that this broker coordinates.
 pub(super) async fn delete_offsets(node: &Node) {
     for open in node.led_coordinators() {
         let Some(Coordination { groups, .. }) = open.attached() else { continue };
@@ -17,12 +17,14 @@ pub(super) async fn delete_offsets(node: &Node) {
         if stored.groups().all(|(_, group)| without_topic(group, &known).is_empty()) {
             continue;
         }
+
         // A topic is also missing from metadata that is older than the topic. A proposal that changes nothing brings
         // this broker's copy up to date.
         let Some(cluster_version) = known.cluster_version() else { return };
         if !node.propose_or_log(&MetadataCommand::SetClusterVersion { cluster_version }).await {
             return;
         }
+
         let current = node.metadata.state().borrow().clone();
         for (group_id, group) in stored.groups() {
             let partitions = without_topic(group, &current);

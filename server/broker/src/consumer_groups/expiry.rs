@@ -47,6 +47,7 @@ impl IdleGroups {
             (group_id, Idle { last_active_ms, since: known.map_or(now, |known| known.since), has_offsets })
         };
         self.0 = idle.map(known).collect();
+
         let is_over = |idle: &Idle| {
             let watched = now - idle.since;
             let retention = if idle.has_offsets { retention } else { retention.min(WITHOUT_OFFSETS) };

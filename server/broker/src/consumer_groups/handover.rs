@@ -85,6 +85,7 @@ impl Handover {
             self.is_applied = self.offered.as_ref() == Some(owned);
             self.may_read = self.offered.iter().flatten().chain(owned).copied().collect();
         }
+
         // As in Kafka, an offer stays until its revocations are reported. A client that got its old assignment back
         // in the middle of a revocation would see no change, and never report.
         let is_revoking = self.offered.as_ref().is_some_and(|offered| !self.may_read.is_subset(offered));
@@ -96,6 +97,7 @@ impl Handover {
             }
             self.epoch = newest.epoch;
         }
+
         Answer {
             epoch: self.epoch,
             // A client reports again after a lost response, and then expects its assignment.

@@ -31,7 +31,8 @@ pub const INTERVAL: Duration = Duration::from_secs(3);
 /// The interval while a member may get another assignment soon.
 const SHORT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long after a revocation the whole group uses the short interval. A stuck member must not keep it busy.
+/// How long after a revocation the whole group uses the short interval. It is bounded, so that a stuck member does not
+/// keep the others sending heartbeats at that rate.
 const SHORT_INTERVAL_FOR: Duration = Duration::from_secs(10);
 
 /// How long a new coordinator keeps the instance ID of a member that has not called it yet. Clients wait up to 10 s
@@ -130,6 +131,7 @@ impl Groups {
             check_topics(access, &member)?;
             self.upgrade(group_id, member_id, member).await?;
         }
+
         let group = self.stored(group_id);
         let known = group.as_ref().and_then(|group| group.member(member_id)).filter(|it| it.classic.is_none());
         let holder = group.as_ref().zip(heartbeat.instance_id.as_ref()).and_then(|(group, it)| group.instance(it));
@@ -150,12 +152,14 @@ impl Groups {
                 return Ok(None);
             }
         }
+
         let member = heartbeat.applied_to(known.filter(|_| heartbeat.step != Step::Join))?;
         check_topics(access, &member)?;
         let is_changed = known != Some(&member);
         if is_changed {
             self.change(group_id, self.join_of_kafka(member_id.clone(), member.clone())).await?;
         }
+
         let epoch = self.stored(group_id).ok_or(HeartbeatError::UnknownMember)?.epoch();
         let now = Instant::now();
         let (answer, last_asked) = self.led(|sessions| {
@@ -168,6 +172,7 @@ impl Groups {
             (sessions.answer(group_id, member_id, (heartbeat.owned, access), now), sessions.last_asked(group_id))
         })?;
         let answer = answer.ok_or(HeartbeatError::UnknownMember)?;
+
         let is_calm = answer.is_settled && !is_changed && last_asked.is_none_or(|at| now >= at + SHORT_INTERVAL_FOR);
         let interval = if is_calm { INTERVAL } else { SHORT_INTERVAL };
         Ok(Some(Alive { epoch: short_epoch(answer.epoch), interval, assignment: answer.assignment }))
@@ -198,6 +203,7 @@ impl Groups {
         self.sessions.lock().as_ref().is_some_and(|sessions| sessions.last_asked(group_id).is_some())
     }
 
+    /// Calls `work` with the members' sessions, if this broker coordinates the group.
     fn led<T>(&self, work: impl FnOnce(&mut Sessions) -> T) -> Result<T, HeartbeatError> {
         self.with_sessions(work).ok_or(HeartbeatError::NotCoordinator)
     }
@@ -210,6 +216,7 @@ impl Groups {
         if self.stored(group_id).is_some_and(|group| group.member(rival).is_some_and(|it| it.classic.is_some())) {
             return Ok(());
         }
+
         let awaited_since = self.led(|sessions| sessions.awaited_since(group_id, rival))?;
         if awaited_since.is_some_and(|since| since.elapsed() < RECONNECT_WITHIN) {
             return Err(HeartbeatError::Changing);

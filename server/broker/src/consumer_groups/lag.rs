@@ -64,6 +64,7 @@ pub async fn compute_lags(node: &Node, latest: &SharedLags) {
     let started = Instant::now();
     let groups = coordinated(node);
     let metadata = node.metadata.state().borrow().clone();
+
     // The committed offsets of a deleted topic will be deleted soon.
     let exists = |partition: &LogIdentity| metadata.topic(partition.topic_id).is_some();
     let mut committed = Committed::new();
@@ -76,6 +77,7 @@ pub async fn compute_lags(node: &Node, latest: &SharedLags) {
             by_leader.entry(leader).or_default().insert(partition, offsets);
         }
     }
+
     let earlier = std::mem::take(&mut latest.lock().appended_ms);
     let mut reported = Reported::default();
     let asked = Vec::from_iter(by_leader.iter().map(|(leader, committed)| ask(node, *leader, committed, &earlier)));
@@ -83,6 +85,7 @@ pub async fn compute_lags(node: &Node, latest: &SharedLags) {
         reported.ranges.extend(answer.ranges);
         reported.appended_ms.extend(answer.appended_ms);
     }
+
     let now_ms = node.clock().now_ms();
     let mut results = BTreeMap::new();
     for (group_id, group) in groups {
@@ -103,6 +106,8 @@ pub async fn compute_lags(node: &Node, latest: &SharedLags) {
         }
         results.insert(group_id, result);
     }
+
+    // A group whose lag is unknown now keeps its last known value.
     let mut lags = latest.lock();
     for (group_id, result) in results.iter_mut().filter(|(_, result)| !result.is_known) {
         result.lag = lags.results.get(group_id).map_or_default(|last| last.lag);
@@ -166,6 +171,7 @@ async fn ask(node: &Node, leader: BrokerId, committed: &Committed, earlier: &App
     let mut reported = Reported::default();
     let both = |partition| [v1::NamedOffset::Earliest, v1::NamedOffset::Latest].map(|end| query(partition, end, None));
     let ends = list(node, leader, committed.keys().copied().flat_map(both).collect()).await;
+
     let mut wanted = BTreeSet::new();
     for ((partition, offsets), [start, end]) in committed.iter().zip(ends.as_chunks().0) {
         let offset = |listed: &Option<v1::ListedOffset>| listed.as_ref()?.offset;
@@ -179,6 +185,7 @@ async fn ask(node: &Node, leader: BrokerId, committed: &Committed, earlier: &App
             }
         }
     }
+
     let queries =
         wanted.iter().map(|(partition, next)| query(*partition, v1::NamedOffset::Latest, Some(*next))).collect();
     let times = list(node, leader, queries).await;

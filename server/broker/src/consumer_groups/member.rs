@@ -77,6 +77,7 @@ impl Subscription {
                 });
             }
         }
+
         let topic = |topic: &String| {
             TopicName::new(topic.as_str())
                 .map_err(|error| v1::Error::new(ErrorCode::InvalidTopic, format!("topic {topic:?}: {error}")))
@@ -97,6 +98,7 @@ impl Subscription {
             rebalance_timeout_ms: wanted.rebalance_timeout_ms,
             classic: None,
         };
+
         let group_id = group_id(&wanted.group_id)?;
         let readable = |topic: &TopicName| access.topic(&TopicSelector::Name(topic.clone()), None);
         Ok(Self {
@@ -128,6 +130,7 @@ impl Subscription {
         if is_late != Some(true) && (is_late.is_none() || groups.has_member(group_id, member_id)) {
             return not_leader(groups);
         }
+
         let successor = groups.coordinator.look(|state| {
             let instance_id = member.instance_id.as_ref()?;
             state.group(group_id)?.instance(instance_id).filter(|holder| *holder != member_id).cloned()
@@ -173,6 +176,7 @@ impl Membership {
         if groups.is_late(group_id, member_id) || *is_rejoin && !groups.has_member(group_id, member_id) {
             return Err(subscription.not_member(&groups));
         }
+
         let join = GroupChange::Join { member_id: member_id.clone(), member: member.clone() };
         groups.change(group_id, join).await.map_err(|error| coordinate_error(&error))?;
         let opened = groups
@@ -314,6 +318,7 @@ impl Membership {
             Ok(offsets) => offsets,
             Err(error) => return Ok(answer(Vec::new(), Some(error))),
         };
+
         let epoch = GroupEpoch::new(RaftIndex::new(commit.epoch));
         let by = Some(Committer { member_id: self.subscription.member_id.clone(), epoch });
         match self.change(self.groups.commit_of_stream(by, offsets)).await {
@@ -343,6 +348,7 @@ impl Membership {
         let metadata = self.groups.metadata.borrow().clone();
         let session = Duration::from_millis(self.subscription.member.session_timeout_ms.into());
         let interval = (session / HEARTBEATS_PER_SESSION).min(HEARTBEAT_INTERVAL_MAX);
+
         let mut topics: Vec<v1::AssignedTopic> = Vec::new();
         self.groups.coordinator.look(|groups| {
             let group = groups.group(&self.subscription.group_id);
@@ -361,6 +367,7 @@ impl Membership {
                 topics.last_mut().into_iter().for_each(|topic| topic.partitions.push(partition));
             }
         });
+
         v1::GroupAssignment {
             number: reading.number,
             epoch: reading.epoch.get().get(),

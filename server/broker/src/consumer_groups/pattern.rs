@@ -36,7 +36,7 @@ pub(crate) fn pattern(text: &str) -> Result<Pattern, regex::Error> {
     let text = translated(text);
     let compile = |is_unicode| {
         let build = |text: &str| RegexBuilder::new(text).unicode(is_unicode).size_limit(PATTERN_BYTES_MAX).build();
-        // The added brackets could balance those of an invalid pattern.
+        // Compile the pattern alone first, because the added brackets could balance those of an invalid one.
         build(&text).and_then(|_| build(&format!("^(?:{text})$")))
     };
     // Topic names are ASCII, whose classes are far smaller. Only a class with other characters needs Unicode.

@@ -95,7 +95,7 @@ pub(crate) fn plan(
 }
 
 impl Plan {
-    /// Keeps their owners from reading `partitions`, whose committed offsets are not final.
+    /// Removes `partitions` from what their owners may read, because their committed offsets are not final.
     pub(crate) fn withhold(&mut self, partitions: &[LogIdentity]) {
         self.is_withholding = !partitions.is_empty();
         for reading in self.reading.values_mut() {
@@ -140,6 +140,7 @@ pub fn assignor(group: &ConsumerGroup) -> Assignor {
     votes.into_iter().rev().max_by_key(|(_, votes)| *votes).map_or(Assignor::default(), |(assignor, _)| assignor)
 }
 
+/// Returns the input of the assignor: the subscriptions of `members`, and the partitions to distribute among them.
 fn shares<'a>(
     group: &'a ConsumerGroup,
     metadata: &'a MetadataState,
@@ -152,6 +153,7 @@ fn shares<'a>(
         rack: member.rack.as_ref().map(Rack::as_str),
     });
     let readers: Vec<Reader<'a>> = readers.collect();
+
     let wanted: BTreeSet<TopicId> = readers.iter().flat_map(|reader| reader.topics.iter().copied()).collect();
     let topics = wanted.iter().filter_map(|topic_id| metadata.topic(*topic_id));
     let there = topics.flat_map(|topic| topic.partitions()).map(|(identity, partition)| {
@@ -164,6 +166,7 @@ fn shares<'a>(
     for (partition, _) in group.owners() {
         partitions.entry(partition).or_default();
     }
+
     let places: BTreeMap<&MemberId, usize> =
         (0..).zip(members).map(|(place, (member_id, _))| (*member_id, place)).collect();
     let partitions = partitions.into_iter().map(|(identity, racks)| {

@@ -194,6 +194,7 @@ impl Sessions {
         let handover = session.handover.as_mut()?;
         let newest = session.assignment.borrow().clone();
         let answer = handover.exchange(owned, newest.as_ref());
+
         let stream = session.stream;
         let reads = newest.map(|newest| (newest.number, handover.may_read().clone()));
         let is_news = reads != session.reads;
@@ -294,6 +295,7 @@ impl Sessions {
                 session.assignment = watch::Sender::new(None);
             }
         }
+
         let has_expired =
             |members: &BTreeMap<MemberId, Session>| members.values().any(|session| session.is_expired(now));
         let expired = self.groups.iter().filter(|(_, members)| has_expired(members));

@@ -22,10 +22,11 @@ use crate::replicas::Node;
 const GROUP_MEMBERS_MAX: usize = 1000;
 const MEMBERS_MAX: usize = 10_000;
 
-/// How often the time of a group in use is renewed. Its last queue can end without a change of that time.
+/// How often `changed_ms` of a group in use is set to the present. Deleting the group's last queue does not change it,
+/// so it must always be recent.
 const RENEWED_AFTER_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// The age of that time at which a group without queues and members is deleted.
+/// The age of `changed_ms` at which a group without queues and members is deleted.
 const EXPIRED_AFTER_MS: i64 = 8 * RENEWED_AFTER_MS;
 
 /// A member as its coordinator knows it.
@@ -147,6 +148,7 @@ fn coordinator(node: &Node, name: &GroupId) -> Option<Arc<Groups>> {
 /// Removes the expired members and the unused groups that this broker coordinates.
 pub(super) async fn expire(node: &Node) {
     node.all_groups().iter().for_each(|groups| groups.share.0.lock().prune(Instant::now()));
+
     let Some(now) = node.clock().running() else { return };
     let state = node.metadata.state().borrow().clone();
     for (name, group) in state.share_groups() {
@@ -155,6 +157,7 @@ pub(super) async fn expire(node: &Node) {
         if after.as_ref() == Some(group) {
             continue;
         }
+
         let is_deleted = after.is_none();
         let change = ChangeShareGroup {
             name: name.clone(),

@@ -266,8 +266,8 @@ impl Changes {
         self.propose(MirrorChange::CopyQueue { queue }).await
     }
 
-    /// Creates the dead-letter topic of a queue and the queue on it, if the mirror does not copy them. Without them, the
-    /// queue would drop its dead letters after the promotion.
+    /// Creates the dead-letter topic of a queue and the queue on it, if the mirror does not copy them. Without them,
+    /// the queue would drop its dead letters after the promotion.
     pub async fn create_dead_letters(&self, source: &SourceQueue, dead_letters: &TopicName) -> Result<(), ChangeError> {
         let state = self.state();
         let existing = state.topic_by_name(dead_letters);

@@ -1,11 +1,15 @@
-//! Bounds the age of records whose stored append times are in the future, by when a queue first saw them committed.
+//! Remembers when a queue first saw each record committed.
+//!
+//! After a clock was ahead, the append times in the log lie in the future, and say nothing about a record's age. A
+//! record is at least as old as the time since the queue first saw it, so its time to live can still run out.
 
 use std::time::Duration;
 
 use tidelog_proto::ids::Offset;
 use tokio::time::Instant;
 
-/// With more sightings, every second one is dropped. Its records then seem younger, which only keeps them longer.
+/// The most high watermarks that are kept. Beyond that, every second one is dropped. Its records then seem younger,
+/// which only keeps them longer.
 const SIGHTINGS_MAX: usize = 256;
 
 /// High watermarks in ascending order, each with the time at which it was first seen.
@@ -13,6 +17,7 @@ const SIGHTINGS_MAX: usize = 256;
 pub(super) struct Sightings(Vec<(Offset, Instant)>);
 
 impl Sightings {
+    /// Notes that all records below `high_watermark` exist at `now`.
     pub(super) fn note(&mut self, high_watermark: Offset, now: Instant) {
         if self.0.last().is_some_and(|(last, _)| *last >= high_watermark) {
             return;
@@ -23,7 +28,7 @@ impl Sightings {
         self.0.push((high_watermark, now));
     }
 
-    /// Returns how old the record at `offset` is at least.
+    /// Returns a lower bound for the age of the record at `offset`.
     pub(super) fn age(&self, offset: Offset, now: Instant) -> Duration {
         let first = self.0.get(self.0.partition_point(|(end, _)| *end <= offset));
         first.map_or(Duration::ZERO, |(_, seen)| now.saturating_duration_since(*seen))

@@ -1,5 +1,15 @@
 //! The task that runs one queue on this broker. It delivers records from the partitions that the broker leads to the
 //! queue's members.
+//!
+//! Each led partition has a `Dispatcher`, which makes the decisions. The task does the I/O for them, in a loop: it
+//! handles the commands of members and the events of finished operations, and then `step` starts all work that is due.
+//!
+//! - `answers`: the answers to settlements that wait for commits
+//! - `dead_letters`: copies dead records to the dead-letter topic
+//! - `rate`: the rate limit
+//! - `settlements`: validates the settlements of members
+//! - `succession`: what a partition's next dispatcher inherits
+//! - `supervisor`: starts and stops the tasks
 
 mod answers;
 mod dead_letters;
@@ -78,7 +88,7 @@ const DETACHED_LISTED_MIN: Duration = Duration::from_secs(60);
 /// The maximum number of dead letters in flight for a partition.
 const COPIES_MAX: usize = 64;
 
-/// Something that the task has waited for.
+/// A wait or an operation of the task that has ended.
 enum Event {
     /// The leadership of a replica has changed.
     Leadership(PartitionId),
@@ -122,7 +132,9 @@ struct QueueTask {
     policy: Arc<QueuePolicy>,
     metadata: watch::Receiver<MetadataState>,
     partition_count: u32,
+    /// The partitions that this broker leads, each with its dispatcher.
     led: BTreeMap<PartitionId, LedPartition>,
+    /// Numbers the dispatchers, so that the result of an operation never reaches a later one.
     last_generation: u64,
     /// Replicas on this broker whose leadership is watched.
     watched: BTreeSet<PartitionId>,
@@ -134,15 +146,15 @@ struct QueueTask {
     answers: PendingAnswers,
     events: FuturesUnordered<BoxFuture<'static, Event>>,
     succession: Succession,
-    /// Up to this time, the broker's standstills are part of the lost time.
+    /// The periods in which this broker did not run are counted as lost time up to this time.
     standstills_seen: Instant,
-    /// Likewise for the periods in which a partition had no majority.
+    /// The periods in which a partition had no majority are counted as lost time up to this time.
     outages_seen: Instant,
     /// The partition at which the next round-robin pass of deliveries starts.
     turn: PartitionId,
     rate: RateLimit,
     counters: Counters,
-    /// Whether nothing has happened since the last report. Otherwise the monitor knows that it must ask again.
+    /// Whether the last report is still current. The first change after a report tells the monitor to ask again.
     is_reported: bool,
 }
 
@@ -179,6 +191,7 @@ impl QueueTask {
         let mut jumps = self.node.clock().jumps();
         let mut timer = std::pin::pin!(sleep_until(Instant::now()));
         let mut is_armed = false;
+
         self.refresh();
         loop {
             // Move an armed timer only to an earlier time. Waking up too early is harmless, and cheaper than resetting
@@ -203,6 +216,7 @@ impl QueueTask {
                     None => return,
                 },
             }
+
             for _ in 0..HANDLED_TOGETHER_MAX {
                 if let Some(Some(event)) = self.events.next().now_or_never() {
                     self.on(event);
@@ -241,11 +255,13 @@ impl QueueTask {
                 let is_abandoned = self.members.is_empty() && self.last_member.elapsed() >= ABANDONED_AFTER;
                 // A suspended queue has unread records because it cannot write dead letters.
                 let is_abandoned = is_abandoned && owner::may_write(&self.node, &self.queue.name);
+
                 let is_full = led.share.records_free() == 0;
                 let high_watermark = led.high_watermark();
                 led.follow_log_start();
                 let demands = CleanUp { is_abandoned, is_full, high_watermark, ..demands };
                 led.dispatcher.clean_up(demands, self.node.clock().running().as_ref());
+
                 led.waiters.prune();
                 // Any other effect needs a commit, whose result is an event.
                 let was_holding_long = std::mem::replace(&mut led.activity.is_holding_long, is_holding_long);
@@ -306,12 +322,14 @@ impl QueueTask {
     /// Does all work that is possible without waiting. Returns the time at which the task must run again.
     fn step(&mut self, now: Now) -> Option<Instant> {
         self.note_standstills(now);
+
         if !self.members.is_empty() {
             self.last_member = now.instant;
         }
         while let Some(holder) = self.members.next_expired(now.instant) {
             self.fail_all(&holder, now);
         }
+
         let numbers: Vec<PartitionId> = self.led.keys().copied().collect();
         numbers.iter().for_each(|number| self.resume_waiters(*number, now));
         for led in self.led.values_mut() {
@@ -320,6 +338,7 @@ impl QueueTask {
             led.dispatcher.run_timers(now);
             led.follow_log_start();
         }
+
         let (left, rate_due) = self.deliver(now);
         self.note_demand(now);
         for number in numbers {
@@ -330,6 +349,7 @@ impl QueueTask {
             self.commit(number, now);
             self.send_notices(number);
         }
+
         let served = || self.led.values().filter(|led| !led.dispatcher.is_interrupted(now)).count();
         if self.members.end_drains(rate_due.is_none() && self.led.values().any(|led| led.activity.is_reading), served) {
             let is_wanted = self.is_wanted();
@@ -339,6 +359,7 @@ impl QueueTask {
             self.members.announce_available(&left);
         }
         self.members.flush();
+
         let partitions = self.led.values().filter_map(|led| led.dispatcher.next_due(now));
         partitions.chain(self.members.next_due()).chain(rate_due).min()
     }
@@ -380,18 +401,21 @@ impl QueueTask {
                 self.policy = Arc::new(QueuePolicy { is_paused: policy.is_paused || is_frozen, is_frozen, ..policy });
             }
         }
+
         let topic = metadata.topic(self.queue.topic_id);
         let retention = self.retention();
         for led in self.led.values_mut() {
             led.reader.policy = Arc::clone(&self.policy);
             led.dispatcher.configure(Arc::clone(&self.policy), retention);
         }
+
         let count = topic.map_or(0, |topic| topic.partition_count());
         if std::mem::replace(&mut self.partition_count, count) != count {
             // The topic has new partitions. Notify the members, because they may have to connect to the brokers that
             // lead these partitions.
             self.members.announce_leadership();
         }
+
         self.lacks_replica = false;
         for (identity, partition) in topic.into_iter().flat_map(|topic| topic.partitions()) {
             let is_open = self.node.partitions().contains_key(&identity);
@@ -421,6 +445,7 @@ impl QueueTask {
             self.lacks_replica = true;
             return;
         };
+
         let mut leadership = open.group.leadership();
         let changed = move |later: &Leadership| *later != now;
         let watch = async move {
@@ -442,8 +467,10 @@ impl QueueTask {
             self.succession.note_closed(number);
             return None;
         };
+
         let now = *open.group.leadership().borrow();
         self.note_leader(number, now);
+
         let is_same =
             |led: &LedPartition| now.is_serving && led.epoch == now.epoch && Arc::ptr_eq(&led.group, &open.group);
         if !self.led.get(&number).is_some_and(is_same) {
@@ -470,6 +497,7 @@ impl QueueTask {
         }
     }
 
+    /// Starts to serve a partition, with a new dispatcher that is built from the replicated state.
     fn take_over(&mut self, number: PartitionId, open: &OpenPartition, epoch: LeaderEpoch) {
         let queue = self.queue.number;
         let last_stable_offset = open.group.last_stable_offset();
@@ -479,6 +507,7 @@ impl QueueTask {
         // recovery by release 0.3.0 has left the log shorter without `starts::rewind`.
         let is_capped = state.is_none() && delivered_end < self.queue.start(number);
         let state = state.unwrap_or_else(|| Arc::new(QueueState::new(self.queue.start(number).min(delivered_end))));
+
         let last_lock = self.succession.last_lock(number);
         let takeover =
             Takeover { queue, epoch, last_lock, delivered_end, jitter_seed: self.node.host.environment().random_u64() };
@@ -487,11 +516,14 @@ impl QueueTask {
         if is_capped {
             dispatcher.commit_start();
         }
+
         dispatcher.inherit_lost_time(self.succession.take_lost_time(number));
         self.allow_for_store(open, &state, &mut dispatcher);
         dispatcher.note_cluster_time(self.node.clock().running(), open.group.reader().last_append_time_ms());
         dispatcher.note_dead_letter_topic(self.dead_letter_topic().is_some());
-        // The first leader has no predecessor, and a dispatcher that replaces one of the same epoch has its members.
+
+        // Give the previous leader's members time to reach this one. The first leader has no predecessor, and a
+        // dispatcher that replaces one of the same epoch already has the members.
         let is_successor = epoch.get() > 1 && (last_lock == 0 || dispatcher.last_lock() > last_lock);
         if is_successor && (delivered_end > self.queue.start(number) || !self.members.is_empty()) {
             dispatcher.await_members(now(self.node.clock()));
@@ -499,6 +531,7 @@ impl QueueTask {
         if let Some(until) = self.succession.paused_until(number, epoch, Instant::now()) {
             dispatcher.hand_over(until);
         }
+
         let memory_bytes_max = usize::try_from(self.node.config.queue_memory_bytes_max).unwrap_or(usize::MAX);
         self.last_generation += 1;
         self.last_member = Instant::now();
@@ -525,14 +558,15 @@ impl QueueTask {
             waiters: Waiters::default(),
             alive: watch::Sender::new(()),
         };
+
         led.end_transactions(now(self.node.clock()));
         self.led.insert(number, led);
         self.await_transfer(number);
         self.members.announce_leadership();
     }
 
-    /// Counts the outages of the object store as lost time, if the queue has a backlog there. The previous leader may
-    /// have been the only broker to meet them.
+    /// Counts the outages of the object store as lost time, if the queue has a backlog there. That includes the outages
+    /// that other brokers report, because the previous leader may have been the only broker to notice them.
     fn allow_for_store(&self, open: &OpenPartition, state: &QueueState, dispatcher: &mut Dispatcher) {
         if first_unsettled(state).max(open.group.log_start_offset()) < open.hosted.local_start_offset() {
             let standstills = &self.node.standstills;
@@ -598,10 +632,12 @@ impl QueueTask {
         if led.activity.is_reading {
             return;
         }
+
         let unloaded = led.dispatcher.records().unloaded();
         if !unloaded.is_empty() {
             return self.read_in_pool(number, move |reader| reader.read_each(&unloaded).map(Done::Reloaded));
         }
+
         let position = led.dispatcher.records().position();
         let end = led.end();
         let wanted = led.dispatcher.wanted(!self.members.is_empty());
@@ -610,6 +646,7 @@ impl QueueTask {
         if free == 0 && position < end {
             led.dispatcher.make_room();
         }
+
         if count > 0 && position < end {
             let place = if led.place.offset() == position { led.place.clone() } else { ReadPlace::at(position) };
             if let Some(read) = led.reader.try_read_on(place.clone(), end, count) {
@@ -631,7 +668,8 @@ impl QueueTask {
         }
     }
 
-    /// Starts to read records only for the limits of the length, if no read for deliveries is due.
+    /// Starts to read records only to count them for `length_max` and `length_bytes_max`. Reads for deliveries come
+    /// first.
     fn read_length(&mut self, number: PartitionId) {
         let Some(led) = self.led.get(&number).filter(|led| !led.activity.is_reading) else { return };
         let Some(from) = led.dispatcher.uncounted() else { return };
@@ -658,12 +696,14 @@ impl QueueTask {
         if let Some(retention) = retention {
             led.dispatcher.configure(Arc::clone(&self.policy), retention);
         }
+
         led.activity.is_reading = false;
         // Other queues may have used up the shared size limit during the read. Keep only the records that still fit;
         // the rest are read again later.
         let free = led.share.records_free();
         led.place = records.get(free).map_or(place, |excess| ReadPlace::at(Offset::new(excess.content.offset)));
         records.truncate(free);
+
         self.counters.unreadable += records.iter().filter(|record| record.terms.is_unreadable).count() as u64;
         *self.counters.settled.entry("skipped").or_default() += led.dispatcher.admit(records, led.place.offset(), now);
         if self.members.is_empty() {
@@ -672,7 +712,8 @@ impl QueueTask {
         led.share.set(led.dispatcher.bytes());
     }
 
-    /// Logs a failed read of a partition, and schedules a retry. A wait for the store uses up no time to live.
+    /// Logs a failed read of a partition, and schedules a retry. The wait for the object store counts as lost time, so
+    /// that no record expires because of it.
     fn read_later(&mut self, number: PartitionId, error: &ReadFailure, started: Instant) {
         let may_pass = matches!(error, ReadFailure::Cold(cause) if !matches!(cause, ColdError::Lost { .. }));
         if let ReadFailure::Cold(cause) = error
@@ -687,12 +728,14 @@ impl QueueTask {
                 led.dispatcher.note_outage(outage);
             }
         }
+
         if let Some(led) = self.led.get_mut(&number) {
-            // The error of a log names files of the broker.
+            // Clients see this text, so leave out the error of a log, which names the broker's files.
             let is_local = matches!(error, ReadFailure::Log(_));
             let cause = if is_local { "its log cannot be read".to_owned() } else { error.to_string() };
             led.activity.read_fault = Some(format!("partition {number}: {cause}"));
         }
+
         tracing::warn!(queue = %self.queue.name, partition = %number, %error, "queue failed to read records, will retry");
         self.members.end_drains(false, || 0);
         self.start(number, async {
@@ -701,6 +744,7 @@ impl QueueTask {
         });
     }
 
+    /// Runs a read in the blocking pool, because it may wait for the disk or the object store.
     fn read_in_pool(
         &mut self,
         number: PartitionId,
@@ -721,14 +765,17 @@ impl QueueTask {
     /// Delivers available records, round-robin over partitions and members. Returns the partitions with records that no
     /// member can take. If the rate limit stopped the deliveries, also returns when they can resume.
     fn deliver(&mut self, now: Now) -> (Vec<PartitionId>, Option<Instant>) {
+        // The rate is that of the whole queue. Each broker takes the share of the partitions that it leads.
         let share = self.led.len() as f64 / f64::from(self.partition_count.max(1));
         self.rate.fill(self.policy.rate.map(|rate| rate * share), now.instant);
         self.members.recheck_laden();
         self.note_demand(now);
+
         let ready =
             self.led.iter_mut().filter_map(|(number, led)| (led.dispatcher.deliverable(now) > 0).then_some(*number));
         let mut ready: VecDeque<PartitionId> = ready.collect();
         ready.rotate_left(ready.partition_point(|number| *number < self.turn));
+
         let lock_ms = u32::try_from(self.policy.lock.as_millis()).unwrap_or(u32::MAX);
         let mut left = Vec::new();
         while let Some(number) = ready.pop_front() {
@@ -736,6 +783,7 @@ impl QueueTask {
             if !self.rate.allows() {
                 return (Vec::new(), self.rate.next_due());
             }
+
             let mut keeps_turn = false;
             let has_delivered = self.members.take_turn(number, |member, waiting| {
                 for _ in 0..(led.dispatcher.deliverable(now) / waiting).clamp(1, TURN_RECORDS_MAX) {
@@ -745,10 +793,12 @@ impl QueueTask {
                     let goes_alone = member.pull().is_some() && led.dispatcher.next_needs_own_poll(now);
                     if goes_alone && member.pull().is_some_and(|pull| pull.has_records) {
                         member.end_pull();
-                        // Otherwise, the backlog of another partition could begin every pull.
+                        // This record must be the first of a pull. Keep the turn, or the backlog of another partition
+                        // could begin every pull.
                         keeps_turn = true;
                         break;
                     }
+
                     let Some((record, state)) = led.dispatcher.acquire(&member.holder, now) else { break };
                     self.rate.take();
                     self.counters.delivered += 1;
@@ -757,6 +807,7 @@ impl QueueTask {
                     if delivery_count == 1 && !state.order.is_reset() {
                         observe_wait(&self.node.plane.metrics, &record, now);
                     }
+
                     let partition = number.get();
                     let lock_id = state.lock_id;
                     let bytes = record.bytes;
@@ -777,6 +828,7 @@ impl QueueTask {
                     );
                 }
             });
+
             if !has_delivered {
                 left.push(number);
                 continue;
@@ -792,7 +844,7 @@ impl QueueTask {
         (self.members.has_room() || self.members.has_waiting_fetch()) && self.rate.allows()
     }
 
-    /// Tells the dispatchers whether members wait, and lets them expire the records that none waits for.
+    /// Tells the dispatchers whether a member could receive a record, and lets them expire the records that are due.
     fn note_demand(&mut self, now: Now) {
         let is_wanted = self.is_wanted();
         for led in self.led.values_mut() {
@@ -807,6 +859,7 @@ impl QueueTask {
         for led in self.led.values_mut() {
             led.dispatcher.note_cluster_time(running.clone(), led.group.reader().last_append_time_ms());
         }
+
         self.node.standstills.note_running(now.instant);
         for period in self.node.standstills.own(self.standstills_seen) {
             self.standstills_seen = period.end;
@@ -821,6 +874,7 @@ impl QueueTask {
     fn note_outages(&mut self) {
         let Some(until) = self.node.standstills.last_down().filter(|until| *until > self.outages_seen) else { return };
         let since = std::mem::replace(&mut self.outages_seen, until);
+
         let metadata = self.metadata.borrow().clone();
         let partitions = metadata.topic(self.queue.topic_id).into_iter().flat_map(|topic| topic.partitions());
         for (identity, partition) in partitions.filter(|(identity, _)| self.watched.contains(&identity.partition)) {
@@ -868,6 +922,7 @@ impl QueueTask {
         if open.detached {
             self.members.list_detached(&holder, now.instant + self.policy.lock.max(DETACHED_LISTED_MIN));
         }
+
         for &v1::AcquiredRecords { partition, offset: first, count, lock_id } in &open.acquired {
             let led = self.led.get_mut(&PartitionId::new(partition));
             let Some(led) = led.filter(|led| !led.is_of_later_leader(lock_id)) else { continue };
@@ -881,11 +936,14 @@ impl QueueTask {
                 }
             }
         }
+
         for (number, led) in self.led.iter_mut().filter(|_| is_back) {
             led.dispatcher.release_all(&holder, &kept.remove(&number.get()).unwrap_or_default());
         }
     }
 
+    /// Applies a `Settlements` message of a member. `unjoined` has the errors of the items that could not join their
+    /// transaction, by their index in the message.
     fn settle(&mut self, stream: StreamId, settlements: &v1::Settlements, mut unjoined: BTreeMap<usize, v1::Error>) {
         let Some(holder) = self.members.holder(stream).filter(|_| self.members.is_connected(stream)) else { return };
         let now = now(self.node.clock());
@@ -940,6 +998,7 @@ impl QueueTask {
         self.answer(message);
     }
 
+    /// Passes one item of a message to its dispatcher. Each part of it that needs a commit delays the answer.
     fn settle_item(&mut self, message: MessageNumber, item: &v1::Settlement, now: Now) {
         let Some(unanswered) = self.answers.get_mut(message) else { return };
         let partition = item.partition;
@@ -954,6 +1013,7 @@ impl QueueTask {
             Ok(all) => all,
             Err(error) => return refuse_all(unanswered, item, &error),
         };
+
         let mut pending: Option<Range<u64>> = None;
         for (offset, lock_id) in records {
             let settled = match outcome.clone() {
@@ -1001,6 +1061,7 @@ impl QueueTask {
                 }
             }
         }
+
         if let Some(offsets) = pending {
             led.wait(Waiter::Settled(message, offsets));
             unanswered.add_part();
@@ -1041,6 +1102,7 @@ impl QueueTask {
     fn committed(&mut self, number: PartitionId, change: &QueueChange, outcome: Result<RaftIndex, ProduceError>) {
         let has_dead_letter_topic = self.dead_letter_topic().is_some();
         let Some(led) = self.led.get_mut(&number) else { return };
+
         let summary = led.group.look_at_queues(|queues| queues.get(change.queue).map(|state| state.summary.clone()));
         // The state's version must be exactly one higher than before the change. Any other version means that the
         // change failed, or that a newer leader has changed the state since.
@@ -1050,6 +1112,7 @@ impl QueueTask {
             self.give_up(number);
             return self.resume_later(number);
         };
+
         led.dispatcher
             .count_removals(has_dead_letter_topic, |removal, count| self.node.plane.metrics.removed(removal, count));
         if led.dispatcher.is_seeking() {
@@ -1061,6 +1124,7 @@ impl QueueTask {
             self.update(number);
             return;
         }
+
         let now = now(self.node.clock());
         led.dispatcher.committed(*index, summary, now, |offset| led.waiters.decided(offset));
         led.end_transactions(now);
@@ -1068,6 +1132,7 @@ impl QueueTask {
         self.count(number, change);
     }
 
+    /// Adds a committed change to the counters of the queue.
     fn count(&mut self, number: PartitionId, change: &QueueChange) {
         let endings = change.endings.iter().filter_map(|(_, bits)| Ending::from_bits(bits));
         let endings = endings.filter(|ending| *ending != Ending::Accepted).map(|ending| (ending, 1));
@@ -1080,6 +1145,7 @@ impl QueueTask {
             .failures
             .iter()
             .for_each(|failure| *self.counters.failures.entry(failure.cause.as_str()).or_default() += 1);
+
         if missed > 0 {
             self.counters.last_missed = Some(tokio::time::Instant::now());
             tracing::warn!(queue = %self.queue.name, partition = %number, missed, "records deleted before the queue settled them");
@@ -1103,10 +1169,12 @@ impl QueueTask {
             // The queue has no dead-letter topic, or an operator has deleted it.
             return Copied::Below(u64::MAX).apply(led);
         };
+
         let writer = led.dispatcher.writer();
         if writer.is_none() && !led.dispatcher.lacks_writer() {
             return;
         }
+
         led.activity.is_copying = true;
         let node = Arc::clone(&self.node);
         let reader = led.reader.clone();
@@ -1136,16 +1204,19 @@ impl QueueTask {
 
     /// Describes the queue, and arranges for the monitor to learn of the next change.
     fn report(&mut self, now: Now) -> Report {
+        // Under a rate that allows a partition less than one delivery in 30 s, a long pause is no sign of a fault.
         let is_slow = self.policy.rate.is_some_and(|rate| rate * 30.0 < f64::from(self.partition_count));
         let should_deliver = !self.policy.is_paused && !is_slow;
         let mut report = Report { counters: self.counters.clone(), should_deliver, ..Report::default() };
         report.are_members_laden = self.members.are_laden();
+
         let members = self.members.holders().map(|holder| {
             let member_id = holder.member_id.to_string();
             let client_id = holder.client_id.clone();
             (holder.member_id.clone(), v1::QueueMember { member_id, client_id, ..v1::QueueMember::default() })
         });
         let mut members: BTreeMap<_, _> = members.collect();
+
         let mut ends = Vec::new();
         for (number, led) in &mut self.led {
             led.follow_log_start();
@@ -1160,6 +1231,7 @@ impl QueueTask {
                 member.acquired += 1;
                 member.held_ms = member.held_ms.max(now.ms_since(since_ms));
             }
+
             let mut find = |rule, problem: &str| {
                 let message = format!("queue {}, partition {number}: {problem}", self.queue.name);
                 report.findings.push(Finding { rule, group: Some(self.queue.name.to_string()), message });
@@ -1191,6 +1263,7 @@ impl QueueTask {
                     "unsettled records have used half of retention_hold_ms, after which they become dead letters",
                 );
             }
+
             if led.activity.is_reading {
                 report.described.is_reading = true;
                 report.described.read_fault = led.activity.read_fault.clone().or(report.described.read_fault);
@@ -1198,6 +1271,7 @@ impl QueueTask {
             report.described.partitions.push(counts);
             report.oldest.push((led.reader.clone(), led.dispatcher.status().oldest()));
         }
+
         report.described.members = members.into_values().collect();
         self.is_reported = true;
         self.watch_ends(ends);
@@ -1222,6 +1296,7 @@ impl QueueTask {
     }
 }
 
+/// Records how long a record has waited for its first delivery, from the time at which it was due.
 fn observe_wait(metrics: &Metrics, record: &QueuedRecord, now: Now) {
     let since_ms = record.terms.deliver_ms.unwrap_or(record.content.timestamp_ms);
     let seconds = Duration::from_millis(now.ms_since(since_ms)).as_secs_f64();

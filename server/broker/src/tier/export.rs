@@ -1,4 +1,4 @@
-//! Cuts the entries of one view of a log into objects.
+//! Cuts the entries of a log into objects. It reads from a snapshot of the segments, which a compaction cannot change.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,16 +28,18 @@ pub(super) struct Export {
     bytes: u64,
     /// Entries that are read, and in no object yet.
     frames: VecDeque<Frame>,
-    /// Whether they are the last of their segment.
+    /// Whether the last of `frames` is the last entry of its segment.
     ends_segment: bool,
     /// The end of the last object.
     offset: Offset,
 }
 
 impl Export {
-    /// Takes the view. `offset` is the end of what is uploaded or deleted.
+    /// Takes the snapshot of the planned entries. `offset` is the end of the records that are uploaded or deleted
+    /// already.
     pub(super) fn new(group: &Group, plan: &Plan, offset: Offset) -> Self {
-        // The ranges are taken first: a replica drops one only after the batches that it covers.
+        // Take the aborted ranges before the segments. A replica drops a range only after the batches that it covers,
+        // so the snapshot then has no aborted batch without its range.
         let aborted = group.look_at_ledger(|ledger| ledger.aborted.clone());
         let lost = group.damaged_records().into_iter().filter(|it| it.is_final).map(|it| it.offsets);
         Self {
@@ -64,6 +66,7 @@ impl Export {
             Ok(()) | Err(ReadError::Damaged(_)) => builder.finish(),
             Err(error) => return Err(error),
         };
+
         let Some(mut object) = object else { return Ok(None) };
         // The object also stands for any records before it that compaction has removed.
         object.span.start.offset = object.span.start.offset.min(self.offset);
@@ -71,7 +74,8 @@ impl Export {
         Ok(Some(object))
     }
 
-    /// An object ends with its segment, so that retention keeps its precision.
+    /// Adds entries until the object is full or its segment ends. Retention deletes whole objects, so one that spanned
+    /// segments would keep records for longer.
     fn fill(&mut self, builder: &mut ObjectBuilder) -> Result<(), ReadError> {
         let mut has_records = false;
         loop {
@@ -101,6 +105,7 @@ impl Export {
             }
             part => part?.map_or_default(|part| part.frames.into()),
         };
+
         let Some(last) = self.frames.back() else { return Ok(false) };
         self.unread.start = last.stamp().index.next();
         if is_damaged {
@@ -117,11 +122,14 @@ impl Export {
         if !is_lost && !is_deleted(damaged) {
             return None;
         }
-        // One bad sector can damage several places in a row. Any other error may pass, and must not cost records.
+
+        // Find the next intact entry, because one bad sector can damage several in a row. Give up at any other error:
+        // that may pass, and must not cost records.
         let later = (self.unread.start.get() + 1..=self.unread.end.get()).map(RaftIndex::new);
         let mut reads = later.map(|index| self.reader.read_entries(index, index.next(), 1));
         let mut intact = reads.find(|read| !matches!(read, Err(ReadError::Damaged(_))))?.ok()?;
         let next = intact.pop().filter(|next| is_lost || is_deleted(next.base_offset()))?;
+
         let start = Point { offset: self.offset.min(next.base_offset()), index: self.unread.start };
         let end = Point { offset: next.base_offset(), index: next.stamp().index };
         self.unread.start = end.index;

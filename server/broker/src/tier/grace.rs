@@ -4,7 +4,8 @@
 //! 2. Retention waits for that note. Within the period, it also waits for uploads, so that the store has no gap.
 //! 3. Leaders delete no object within the period, and save the manifest that they had at its beginning.
 //!
-//! A restore starts from those manifests, and borrows the objects. Their owner spares them until the copy is deleted.
+//! A restore starts from those manifests, and its topic reads the objects where they are. The original partition does
+//! not delete them until that topic is deleted.
 
 use std::future::ready;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use super::tail::can_wait_for_upload;
 use crate::replicas::Node;
 use crate::replicas::feature::Feature;
 
-/// A retention of milliseconds must not cost an object for each record.
+/// The least age at which a segment is sealed. Otherwise a retention of a few milliseconds would create an object for
+/// each record.
 const SEAL_AFTER_MS_MIN: u64 = 5000;
 
 /// Holds records against a shortened retention until they can be restored.
@@ -41,6 +43,8 @@ impl Feature for GraceHolds {
     }
 }
 
+/// Returns the first offset that retention must keep: all records until the controller has noted a shorter retention,
+/// and within a grace period those that no manifest names yet.
 fn held_from(node: &Node, group: &Group) -> Option<Offset> {
     let noted = noted(&node.metadata.state().borrow(), group.identity().topic_id)?;
     let open = node.partitions().get(&group.identity()).cloned()?;
@@ -55,6 +59,7 @@ fn held_from(node: &Node, group: &Group) -> Option<Offset> {
     if noted.grace.is_none() || !settings.is_tiered || !can_wait_for_upload(node, group) {
         return None;
     }
+
     let published_end = *open.published_end.lock();
     let state = group.tier_state();
     let published = state.rows.iter().rfind(|row| row.span.end.index <= published_end);
@@ -67,7 +72,8 @@ pub(super) fn seal_after_ms(node: &Node, group: &Group, settings: &TopicSettings
     Some(settings.retention_ms?.max(SEAL_AFTER_MS_MIN))
 }
 
-/// Returns the retention that a topic had. A restored one begins without limits, and has objects before its first note.
+/// Returns the retention that the controller has last noted for a topic. A restored topic has objects before its first
+/// note, so it counts as having had no limits.
 fn noted(metadata: &MetadataState, topic_id: TopicId) -> Option<Retention> {
     let stored = metadata.tier().topic(topic_id)?;
     let is_restored = stored.origin.is_some() && metadata.cluster_version() >= Some(ClusterVersion::FIFTH);

@@ -47,34 +47,39 @@ const OBJECTS_PER_ROUND: usize = 8;
 /// An append time that is further ahead comes from a wrong clock, and must not keep its object from expiring.
 const AHEAD_MAX: Duration = Duration::from_secs(60 * 60);
 
-/// How many footers are downloaded at the same time.
+/// How many footers of objects are downloaded at the same time.
 const LOOKS_AT_ONCE: usize = 8;
 
-/// How often a partition is swept without a cause. A request that was given up can still write its object.
+/// How often a partition is swept even if nothing has failed, because an upload that timed out can still write its
+/// object.
 const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// How many of the newest manifests a sweep keeps.
 const MANIFESTS_KEPT: usize = 2;
 
-/// One leader of a partition.
+/// The state of tiered storage that a partition's leader keeps in memory during its epoch.
 pub(super) struct Leader<'a> {
     node: &'a Node,
     lease: &'a LeaseHolder,
     uplink: &'a Uplink,
     pub(super) open: Arc<OpenPartition>,
     pub(super) epoch: LeaderEpoch,
-    /// The sequence of the last manifest that it has tried to write. It starts above those of this process's earlier
-    /// leaders, because a replica can serve twice in one epoch.
+    /// The sequence number of the last manifest that this leader has tried to write. It starts above those of this
+    /// process's earlier leaders, because a replica can become the leader twice in one epoch.
     sequence: u64,
-    /// The newest manifest, which has a committed state; `None` before the comparison.
+    /// The newest manifest in the store, whose state is committed; `None` until `compare` has read it.
     published: Option<Published>,
-    /// The claim of the lease under which the comparison was made. Another cluster may have written before a later one.
+    /// The cluster's claim of the store's lease at the time of `compare`. After a new claim, the comparison is
+    /// repeated, because another cluster may have written in between.
     compared_under: Option<u64>,
+    /// When the next sweep is due.
     sweep_at: Instant,
-    /// The most that a deletion has left out since the last sweep began.
+    /// The widest protection that has kept objects from deletion since the last sweep began. Once less is protected, a
+    /// sweep deletes those objects.
     spared: Spared,
     /// The beginning of the grace period whose manifest is known to be in the store.
     saved_grace_ms: Option<i64>,
-    /// Whether this broker's metadata has all that earlier leaders have acted on.
+    /// Whether this broker's metadata is known to be as new as that of the earlier leaders.
     has_caught_up: bool,
     /// When to repeat a round that has failed.
     retry_at: Option<Instant>,
@@ -113,13 +118,13 @@ pub(super) enum RoundError {
     LastCopy { cause: ColdError, end: Offset },
 }
 
-/// An object in memory, with its turn.
+/// An object in memory. It counts against the uplink's limit until it is dropped.
 struct Built<'a> {
     object: NewObject,
     _turn: SemaphorePermit<'a>,
 }
 
-/// What the newest manifest has.
+/// The content of the newest manifest, as far as it decides when the next one is due.
 #[derive(Debug)]
 struct Published {
     state: TierState,
@@ -138,8 +143,9 @@ impl Published {
 enum Spared {
     #[default]
     Nothing,
-    /// Those that end at or before this offset.
+    /// The objects that end at or before this offset, because a restored topic reads them.
     UpTo(Offset),
+    /// All objects, because the topic is in a grace period.
     All,
 }
 
@@ -160,7 +166,8 @@ impl<'a> Leader<'a> {
         // An earlier leader may have left objects behind. The random pause spreads the listings of a broker's start.
         let pause = node.config.tier_save_interval;
         let percent = u32::try_from(node.host.environment().random_u64() % 100).unwrap_or(0);
-        // Another leader may have seen the objects come back.
+
+        // Forget the fault of an earlier epoch: the missing objects may have been put back since.
         *open.missing_objects.lock() = None;
         let sweep_at = Instant::now() + pause + pause * percent / 100;
         Self {
@@ -185,9 +192,11 @@ impl<'a> Leader<'a> {
         if let Some(retry_at) = self.retry_at {
             return retry_at <= Instant::now();
         }
+
         let state = self.state();
         let is_sweep_due = (state.is_used() || self.published.is_some()) && self.sweep_at <= Instant::now();
-        // Even a partition without uploads must then supersede the manifest of the state that was given up.
+        // After the lease was claimed again, even a partition without uploads must write a manifest, to supersede that
+        // of the state which was given up.
         let was_claimed = self.claim().is_some_and(|number| number > 1);
         self.plan().is_some()
             || self.has_stale_copy()
@@ -199,6 +208,7 @@ impl<'a> Leader<'a> {
             || due_local_start(self.node, &self.open).is_some()
     }
 
+    /// Runs one round, and schedules a retry if it fails.
     pub(super) async fn round(&mut self) -> Result<(), RoundError> {
         let outcome = self.steps().await;
         self.retry_at = outcome.is_err().then(|| Instant::now() + RETRY);
@@ -216,26 +226,32 @@ impl<'a> Leader<'a> {
     async fn steps(&mut self) -> Result<(), RoundError> {
         self.bucket().check().await?;
         self.check_own().await?;
+
         if self.published.is_none() || self.compared_under != self.claim() {
             self.published = None;
             self.compared_under = self.claim();
             self.compare().await?;
         }
+
         // Deletions go on while uploads fail, because the store may be full.
         let uploaded = self.upload().await;
         let listed = self.update_lists().await;
         let state = self.state();
         let published = if state.is_used() && self.is_manifest_due(&state) { self.publish().await } else { Ok(()) };
-        // The tail must not grow because the store refuses deletions.
+
+        // Free the brokers' disks before reporting a failure, so that they do not fill up while the store refuses
+        // deletions.
         let released = self.release().await;
         published?;
+
         if self.sweep_at <= Instant::now() || self.spares_less() {
             self.sweep().await?;
         }
         uploaded.and(listed).and(released)
     }
 
-    /// Checks whether a compacted topic is no longer tiered. Its copy would keep, and bring back, what is deleted later.
+    /// Checks whether a compacted topic is no longer tiered. Its copy would keep, and bring back, what is deleted
+    /// later.
     fn has_stale_copy(&self) -> bool {
         let state = self.state();
         state.is_copy && !state.rows.is_empty() && !self.open.hosted.settings().is_tiered
@@ -255,12 +271,14 @@ impl<'a> Leader<'a> {
         situation.plan()
     }
 
+    /// Replicates a change of the partition's list of objects.
     async fn commit(&self, entry: TierEntry) -> Result<(), RoundError> {
         let is_applied = in_time(self.open.group.change_tier(&entry, self.epoch)).await?;
         if is_applied { Ok(()) } else { Err(RoundError::Outdated) }
     }
 
-    /// The broker may have been paused since the start of the round, so it checks again that the objects are its own.
+    /// Deletes objects. Checks again that this cluster owns them, because the broker may have been paused since the
+    /// start of the round.
     async fn delete(&self, keys: Vec<String>) -> Result<(), ColdError> {
         self.check_own().await?;
         self.bucket().delete_all(keys).await
@@ -270,6 +288,7 @@ impl<'a> Leader<'a> {
         owners::check_own(self.node, self.lease, &self.owned_homes()).await
     }
 
+    /// Returns the number since which this cluster has held the store's lease without a break.
     fn claim(&self) -> Option<u64> {
         self.node.metadata.state().borrow().lease().map(|lease| lease.claimed_at)
     }
@@ -294,7 +313,8 @@ impl<'a> Leader<'a> {
         Home { cluster_id: self.node.host.me().identity.cluster_id, topic_id: self.open.group.identity().topic_id }
     }
 
-    /// Returns the folders in which this partition may delete. Objects in any other are borrowed.
+    /// Returns the folders in which this partition may delete. Objects in other folders belong to the topic that this
+    /// one was restored from.
     fn owned_homes(&self) -> Vec<Home> {
         let tier = Arc::clone(self.node.metadata.state().borrow().tier());
         let inherited = tier.topic(self.home().topic_id).into_iter().flat_map(|topic| &topic.owned);
@@ -304,11 +324,13 @@ impl<'a> Leader<'a> {
 
 /// Uploads objects and lists, and commits their rows.
 impl<'a> Leader<'a> {
+    /// Uploads the entries that are due, and commits a row for each object.
     async fn upload(&self) -> Result<(), RoundError> {
         if self.has_stale_copy() {
             return self.commit(TierEntry::Replace { rows: Vec::new(), copied_ms: self.node.plane.now_ms() }).await;
         }
         let Some(plan) = self.plan() else { return Ok(()) };
+
         let local_start = self.open.hosted.local_start_offset();
         let state = self.state();
         if local_start > state.covered_end() {
@@ -324,12 +346,14 @@ impl<'a> Leader<'a> {
         {
             return Err(RoundError::DamagedLog { offset: damaged.offsets.start });
         }
+
         let copied_ms = self.node.plane.now_ms();
         let export = Export::new(&self.open.group, &plan, state.covered_end());
-        // A compaction may have ended between the plan and the view.
+        // A compaction may have ended between the plan and the snapshot of the segments.
         if self.plan().is_none_or(|now| now.replaces != plan.replaces) {
             return Ok(());
         }
+
         let objects = stream::try_unfold(export, |export| self.build(export));
         let objects = objects.take(if plan.replaces { usize::MAX } else { OBJECTS_PER_ROUND });
         // A failed build keeps its place in the order, so that the objects before it are committed.
@@ -356,15 +380,18 @@ impl<'a> Leader<'a> {
         Ok(())
     }
 
+    /// Reads the next object of an export into memory, once the uplink has room for it.
     async fn build(&self, mut export: Export) -> Result<Option<(Built<'a>, Export)>, RoundError> {
         let turn = self.uplink.turns.acquire().await.map_err(|_| ColdError::Stopped)?;
         let (object, export) = blocking(move || (export.next_object(), export)).await?;
         Ok(object?.map(|object| (Built { object, _turn: turn }, export)))
     }
 
+    /// Uploads an object, once the rate allows it. Returns its row.
     async fn send(&self, built: Built<'a>) -> Result<Row, RoundError> {
         sleep_until(self.uplink.book(built.object.body.len())).await;
         let mut row = self.put(&built.object).await?;
+
         // An object must age although a wrong clock has put its append times in the future.
         let clock = self.node.clock();
         let latest_ms = clock.confirmed().map_or(i64::MAX, |_| after(clock.now_ms(), AHEAD_MAX));
@@ -404,11 +431,14 @@ impl Leader<'_> {
             self.published = Some(Published::new(TierState::default(), &PartitionQueues::default()));
             return Ok(());
         };
+
         let manifest = match self.bucket().manifest(self.home(), self.partition(), name).await {
             Err(error) if error.is_damage() => None,
             manifest => Some(manifest?),
         };
-        // A deposed leader must not take the manifest of its successor for a loss.
+
+        // Confirm the leadership, so that a deposed leader does not mistake its successor's manifest for a loss of
+        // entries.
         in_time(self.open.group.read_barrier()).await?;
 
         let own = self.state();
@@ -417,6 +447,7 @@ impl Leader<'_> {
             tracing::warn!(partition = %self.open.group.identity(), "manifest is ahead or damaged; keeping its objects");
             self.commit(TierEntry::Branch { recovery: name.recovery.saturating_add(1) }).await?;
         }
+
         match manifest {
             Some(manifest) if name.recovery == self.state().recovery && manifest.state.recovery == name.recovery => {
                 self.check_own().await?;
@@ -431,10 +462,12 @@ impl Leader<'_> {
         self.publish().await
     }
 
-    /// Takes over what a lost leader has done with the records that this replica lacks.
+    /// Repeats the deletions and the uploads of the state `lost`, for records that this replica no longer has on its
+    /// disk. That state is from a manifest whose entries the replicas have lost.
     async fn catch_up(&mut self, lost: &TierState) -> Result<(), RoundError> {
         let local_start = self.open.hosted.local_start_offset();
         let high_watermark = *self.open.group.high_watermark().borrow();
+
         // Records that still exist stay, because an operator may have gone back to a snapshot to undo their deletion.
         let deleted_end = self.end_of_missing(lost.log_start.min(local_start)).await?;
         if deleted_end > self.state().log_start {
@@ -444,6 +477,7 @@ impl Leader<'_> {
             // The sweep uploads the deleted objects again.
             self.sweep_at = Instant::now();
         }
+
         if self.state().covered_end() < local_start {
             for row in self.bucket().objects(&lost.rows, self.partition()).await? {
                 let covered_end = self.state().covered_end();
@@ -461,6 +495,7 @@ impl Leader<'_> {
         if end <= state.log_start || state.covered_end() < end {
             return Ok(end);
         }
+
         let mut objects = match self.bucket().objects(&state.rows, self.partition()).await {
             Err(error) if error.is_damage() => return Ok(end),
             objects => objects?,
@@ -474,6 +509,8 @@ impl Leader<'_> {
         Ok(objects.last().map_or(state.log_start, |missing| missing.span.end.offset.min(end)))
     }
 
+    /// Writes a new manifest, and then deletes the objects that it no longer names. In the other order, a crash could
+    /// leave a manifest that names missing objects.
     async fn publish(&mut self) -> Result<(), RoundError> {
         let manifest = self.open.group.manifest(self.epoch, self.node.plane.now_ms()).await?;
         let before = self.published.as_ref().map(|published| published.state.clone());
@@ -487,7 +524,8 @@ impl Leader<'_> {
         self.sequence += 1;
         let name = self.manifest_name();
         self.bucket().put_manifest(self.home(), self.partition(), name, &manifest).await?;
-        // The tail may go once this manifest counts. A cluster that takes the lease after this check will read it.
+        // The brokers may delete their segments once this manifest is noted. So check the lease first: a cluster that
+        // takes it after this check will read the manifest.
         self.check_own().await?;
         self.note_published(manifest);
 
@@ -509,7 +547,8 @@ impl Leader<'_> {
         ManifestName { recovery: self.state().recovery, epoch: self.epoch, sequence: self.sequence }
     }
 
-    /// Returns the objects that have left the state. If a list may be involved, a sweep finds them.
+    /// Returns the objects that `before` names and `now` no longer needs. The content of a list is unknown here, so if
+    /// one may be involved, this schedules a sweep instead.
     fn dropped(&mut self, before: &TierState, now: &TierState) -> Vec<Row> {
         let named: BTreeSet<_> = now.rows.iter().map(|row| row.name).collect();
         let is_replaced = now.is_copy && now.rows.iter().all(|row| !row.is_list);
@@ -522,7 +561,8 @@ impl Leader<'_> {
                 self.sweep_soon();
             }
         }
-        // An object that has come and gone between two manifests is in neither.
+
+        // An object that was uploaded and expired between two manifests is in neither, so only a sweep finds it.
         let has_overtaken = now.uploaded != before.uploaded && now.log_start >= before.uploaded.offset;
         if has_overtaken || before.unfolded != now.unfolded {
             self.sweep_soon();
@@ -531,22 +571,24 @@ impl Leader<'_> {
     }
 }
 
-/// Spares the objects that the partition no longer names, but a restore may need or a restored copy reads.
+/// Protects the objects that the partition no longer names, but that a restore may need or a restored topic reads.
 impl Leader<'_> {
-    /// Returns what a deletion must leave out, and remembers that for the next sweep.
+    /// Returns the objects that must not be deleted now, and remembers that for the next sweep.
     async fn spare(&mut self) -> Result<Spared, RoundError> {
-        // The previous leader may have followed a shortened retention that this broker's metadata lack.
+        // The previous leader may have applied a shorter retention, whose grace period this broker's metadata still
+        // lacks.
         if !self.has_caught_up && self.node.metadata.state().borrow().cluster_version() >= Some(ClusterVersion::FIFTH) {
             let caught_up = timeout(COMMIT_TIMEOUT, catch_up(self.node)).await;
             caught_up.ok().and_then(Result::ok).ok_or(RoundError::NoMetadata)?;
             self.has_caught_up = true;
         }
+
         let spared = self.spared_now();
         self.spared = self.spared.max(spared);
         Ok(spared)
     }
 
-    /// Checks whether objects that this leader has spared are due for deletion.
+    /// Checks whether the protection of objects that this leader has kept has ended, so that they are due for deletion.
     fn spares_less(&self) -> bool {
         self.spared != Spared::Nothing && self.spared_now() < self.spared
     }
@@ -576,7 +618,8 @@ impl Leader<'_> {
     }
 
     fn spared_now(&self) -> Spared {
-        // A copy is created within a grace period, so metadata without the period have all its copies.
+        // A topic is restored within a grace period. So metadata in which the period has ended already has every
+        // restored topic.
         if self.grace().is_some() {
             return Spared::All;
         }
@@ -595,15 +638,18 @@ impl Leader<'_> {
 /// Deletes the uploaded part of the tail. The brokers have the only other copy of its records, so the leader first
 /// looks for their objects, and uploads a missing one again.
 impl Leader<'_> {
-    /// Raises the local start, unless an object must be replaced. The next round then publishes that, and tries again.
+    /// Raises the local start offset, which deletes the segments before it. If one of their objects must be uploaded
+    /// again, does that instead; the next round then publishes it, and tries again.
     async fn release(&self) -> Result<(), RoundError> {
         self.replace_damaged().await?;
+
         let is_published = self.published.as_ref().is_some_and(|it| it.state.version == self.state().version);
         let Some(offset) = due_local_start(self.node, &self.open).filter(|_| is_published) else { return Ok(()) };
         let lost = self.lost_objects(self.open.hosted.local_start_offset()..offset).await?;
         if lost.is_empty() {
             return self.commit(TierEntry::LocalStart { offset }).await;
         }
+
         let mut outcome = Ok(());
         for (row, cause) in lost {
             if !self.upload_again(&row).await? {
@@ -630,7 +676,7 @@ impl Leader<'_> {
         outcome
     }
 
-    /// Returns the objects with some of these offsets whose footers are missing or damaged.
+    /// Returns the objects that overlap `offsets`, and whose footers are missing or damaged.
     async fn lost_objects(&self, offsets: Range<Offset>) -> Result<Vec<(Row, ColdError)>, ColdError> {
         let is_needed = |row: &Row| {
             row.span.bytes > 0 && row.span.start.offset < offsets.end && offsets.start < row.span.end.offset
@@ -638,6 +684,7 @@ impl Leader<'_> {
         let listed: Vec<Row> = self.state().rows.iter().copied().filter(is_needed).collect();
         let mut rows = self.bucket().objects(&listed, self.partition()).await?;
         rows.retain(is_needed);
+
         let looks = stream::iter(rows).map(|row| async move {
             match self.bucket().footer(&row, self.partition()).await {
                 Err(cause) if cause.is_damage() => Ok(Some((row, cause))),
@@ -655,6 +702,7 @@ impl Leader<'_> {
         if !self.state().rows.contains(lost) {
             return Ok(false);
         }
+
         let plan = Plan { entries: span.start.index..span.end.index, bytes: span.bytes, replaces: false };
         let Some((built, _)) = self.build(Export::new(&self.open.group, &plan, span.start.offset)).await? else {
             return Ok(false);
@@ -663,6 +711,7 @@ impl Leader<'_> {
         if (found.start, found.end, found.bytes) != (span.start, span.end, span.bytes) {
             return Ok(false);
         }
+
         // The first upload may have lowered the times of the span.
         let row = Row { span, ..self.send(built).await? };
         self.commit(TierEntry::Fold { list: row }).await?;
@@ -677,6 +726,7 @@ impl Leader<'_> {
         self.sweep_at = Instant::now() + INTERVAL;
         let earlier = std::mem::take(&mut self.spared);
         let spared = self.spare().await?;
+
         let Some(published) = self.published.as_ref().map(|published| &published.state) else { return Ok(()) };
         let mut named: BTreeSet<ObjectName> = published.unfolded.iter().map(|list| list.name).collect();
         let objects = self.bucket().objects(&published.rows, self.partition()).await?;
@@ -704,7 +754,9 @@ impl Leader<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        // Once this entry is applied, no earlier one of this leader is in doubt, and none of an earlier leader.
+
+        // Commit an entry that changes nothing. After it, no proposal of this leader or an earlier one can still be
+        // applied, and name an object that is about to be deleted.
         self.commit(TierEntry::LocalStart { offset: Offset::ZERO }).await?;
         if self.state().version != published.version {
             return Err(RoundError::Outdated);
@@ -713,7 +765,8 @@ impl Leader<'_> {
         Ok(self.delete(keys).await?)
     }
 
-    /// Has the objects that the brokers still hold uploaded again, and reports the others. Returns whether any is needed.
+    /// Schedules a new upload of each missing object whose records the brokers still have, and reports the others as a
+    /// fault. Returns whether the partition needs any of the missing objects.
     fn note_missing(&self, missing: &[&Row]) -> bool {
         let state = self.state();
         let needed = missing.iter().filter(|row| row.span.bytes > 0 && row.span.end.offset > state.log_start);
@@ -764,6 +817,7 @@ impl Leader<'_> {
             name.end_offset <= published.log_start
                 || published.copied_ms.is_some() && name.end_offset < published.uploaded.offset
         };
+
         let folder = home.objects(self.partition());
         let (garbage, kept): (Vec<_>, Vec<_>) = listed.difference(named).copied().partition(is_garbage);
 

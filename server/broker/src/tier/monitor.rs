@@ -16,13 +16,13 @@ use crate::replicas::Node;
 use crate::replicas::findings::summary;
 use crate::replicas::open_partition::OpenPartition;
 
-/// The longest pause between two looks at the tiered partitions.
+/// The longest pause between two checks of the tiered partitions.
 const TICK: Duration = Duration::from_secs(1);
 
 /// The pause before failed work is repeated.
 pub(super) const RETRY: Duration = Duration::from_secs(3);
 
-/// Waits for the next look, which is never due in a cluster without objects.
+/// Waits until the next check is due. In a cluster without objects it never is, so tiering costs nothing there.
 pub(super) async fn tick(node: &Node) {
     // The wait cannot fail, because the node holds the sender.
     drop(node.metadata.state().wait_for(|metadata| metadata.tier().store_id.is_some()).await);
@@ -95,6 +95,7 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
     let store = store_fault(node).or_else(|| read.map(|error| format!("a queue cannot read its backlog: {error}")));
     let purge =
         node.plane.cold.faults.purge.lock().as_ref().map(|error| format!("objects of deleted topics stay: {error}"));
+
     let mut stalled = Vec::new();
     let mut damaged = Vec::new();
     let mut large = Vec::new();
@@ -121,6 +122,7 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
             large.push(format!("{} has {percent} % of the objects that it can list: {remedy}", name(identity)));
         }
     }
+
     let findings = [
         summary(
             AlertRule::TierStore,
@@ -133,7 +135,7 @@ pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Findin
     findings.into_iter().flatten().collect()
 }
 
-/// Says why the store is unusable. No command shows the ID that an operator needs to replace a lost one.
+/// Says why the store is unusable. If its ID is missing, the text includes the ID, because no command shows it.
 fn store_fault(node: &Node) -> Option<String> {
     let error = node.plane.cold.faults.store.lock().clone()?;
     let store_id = node.metadata.state().borrow().tier().store_id;
@@ -148,11 +150,13 @@ fn upload_fault(node: &Node, open: &OpenPartition) -> Option<String> {
     if !open.group.leadership().borrow().is_serving {
         return None;
     }
+
     let failure = node.plane.cold.faults.rounds.lock().get(&open.group.identity()).cloned();
     let covered_end = open.group.tier_state().covered_end();
     let mut sealed = open.group.reader().segments().into_iter().filter_map(|segment| segment.summary);
     let oldest = sealed.find(|it| it.end_offset > covered_end).filter(|_| open.hosted.settings().is_tiered);
     let Some(oldest) = oldest else { return failure };
+
     let waited_ms = node.plane.now_ms().saturating_sub(oldest.last_append_time_ms).max(0).unsigned_abs();
     let unstable = open.group.look_at_ledger(Ledger::first_unstable_offset);
     let is_late = Duration::from_millis(waited_ms) >= node.config.alert_after;

@@ -1,4 +1,5 @@
-//! Keeps the outages of the store across restarts, which are a common answer to one. Queues count them as lost time.
+//! Saves the outages of the object store in a file. Queues count them as lost time, and must still know them after a
+//! restart, because operators often restart a broker during an outage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ const FILE: &str = "store-outages";
 /// The stored end of an ongoing outage.
 const OPEN_END_MS: i64 = i64::MAX;
 
-/// Notes the outages before this start. One that was not over lasts until the next successful check.
+/// Loads the outages from before this start. One that had not ended lasts until the next successful check.
 pub(crate) async fn load(node: &Node) {
     let environment = Arc::clone(node.host.environment());
     let path = node.host.path().join(FILE);
@@ -25,6 +26,7 @@ pub(crate) async fn load(node: &Node) {
         Ok(Err(error)) => return tracing::warn!(%error, "failed to read the earlier outages of the object store"),
         Ok(Ok(None)) | Err(_) => return,
     };
+
     let now = Instant::now();
     let now_ms = node.plane.now_ms();
     let instant = |ms: i64| now.checked_sub(Duration::from_millis(now_ms.saturating_sub(ms).max(0).unsigned_abs()));
@@ -48,6 +50,7 @@ pub(super) async fn note(node: &Node, is_down: bool) {
     if is_down == was_down {
         return;
     }
+
     let now_ms = node.plane.now_ms();
     let ms = |instant: Instant| now_ms.saturating_sub(i64::try_from((now - instant).as_millis()).unwrap_or(0));
     let mut payload = Vec::new();
@@ -55,6 +58,7 @@ pub(super) async fn note(node: &Node, is_down: bool) {
         payload.put_i64_le(ms(period.start));
         payload.put_i64_le(if is_down && period.end == now { OPEN_END_MS } else { ms(period.end) });
     }
+
     let environment = Arc::clone(node.host.environment());
     let path = node.host.path().join(FILE);
     let write = move || small_file::write(environment.as_ref(), &path, SmallFileKind::StoreOutages, &payload);

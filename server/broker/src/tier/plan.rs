@@ -11,7 +11,7 @@ use tidelog_raft::tier::TierState;
 /// Segments without records wait for the next one with records, until they have this size.
 const WITHOUT_RECORDS_BYTES: u64 = 1024 * 1024;
 
-/// An upload.
+/// The entries to upload next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) entries: Range<RaftIndex>,
@@ -21,7 +21,7 @@ pub(super) struct Plan {
     pub(super) replaces: bool,
 }
 
-/// What a leader knows of its log.
+/// The facts about a partition from which an upload is planned.
 pub(super) struct Situation<'a> {
     pub(super) state: &'a TierState,
     pub(super) settings: &'a TopicSettings,
@@ -43,20 +43,27 @@ impl Situation<'_> {
         let is_deleted = |segment: &SegmentInfo| segment.summary.is_some_and(|it| it.end_offset <= state.log_start);
         let is_uploaded =
             |segment: &SegmentInfo| segment.summary.is_some_and(|it| it.end_index <= state.uploaded.index);
+
         let sealed = &self.segments[..self.segments.partition_point(is_final)];
         let kept = &sealed[sealed.partition_point(is_deleted)..];
         let last =
             kept.last()?.summary.filter(|last| self.settings.is_tiered && last.end_offset >= state.uploaded.offset)?;
         let (old, new) = kept.split_at(kept.partition_point(is_uploaded));
+
         if self.settings.cleanup_policy.compacts() && self.is_copy_outdated(old, new) {
             return Some(Plan { entries: kept[0].name.base_index..last.end_index, bytes: bytes(kept), replaces: true });
         }
+
         let entries = new.first()?.name.base_index.max(state.uploaded.index)..last.end_index;
         let is_due = last.end_offset > state.covered_end() || bytes(new) >= WITHOUT_RECORDS_BYTES;
         is_due.then(|| Plan { entries, bytes: bytes(new), replaces: false })
     }
 
-    /// A copy is extended only by segments that were never compacted: a missed tombstone would revive its key.
+    /// Checks whether the store's copy of a compacted log must be replaced as a whole. `old` are the uploaded segments,
+    /// and `new` the others.
+    ///
+    /// The copy cannot be extended by a segment that was compacted, because a missed tombstone would revive its key. It
+    /// is also replaced once it is twice as large as the log, or larger at all after `max_compaction_lag_ms`.
     fn is_copy_outdated(&self, old: &[SegmentInfo], new: &[SegmentInfo]) -> bool {
         let Some(copied_ms) = self.state.copied_ms else { return true };
         let begun = &new[..new.partition_point(|segment| segment.name.base_index < self.state.uploaded.index)];

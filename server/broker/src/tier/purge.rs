@@ -1,4 +1,5 @@
-//! Deletes the objects of deleted topics, after `tier_keep_deleted_ms`. Only what the metadata list is ever deleted.
+//! Deletes the objects of deleted topics, after `tier_keep_deleted_ms`. It deletes only folders that the metadata
+//! lists.
 
 use std::time::Duration;
 
@@ -44,6 +45,8 @@ async fn advance_all(node: &Node, lease: &LeaseHolder) -> Result<(), ColdError> 
     outcome
 }
 
+/// Returns the command that advances the purge of a topic, if one is due. A purge is first planned for a time, then
+/// begun, and finished once the objects are deleted.
 async fn next_step(
     node: &Node,
     lease: &LeaseHolder,
@@ -59,6 +62,7 @@ async fn next_step(
         delete_folders(bucket, homes.iter().map(Home::to_string).collect()).await?;
         return Ok(Some(MetadataCommand::FinishPurge { topic_id }));
     }
+
     let Some(now) = node.clock().running() else { return Ok(None) };
     if remains.purge_at_ms.is_some_and(|at_ms| at_ms > now.now_ms()) {
         return Ok(None);
@@ -70,7 +74,8 @@ async fn next_step(
     if may_upload || is_read_by_copy || !defaults.is_confirmed || !defaults.follows(metadata) {
         return Ok(None);
     }
-    // Short-lived topics that have uploaded nothing must not pile up.
+
+    // A topic that has uploaded nothing is purged at once, so that short-lived topics do not pile up in the metadata.
     bucket.check().await?;
     let mut kept_ms = 0;
     for home in homes {
@@ -78,6 +83,7 @@ async fn next_step(
             kept_ms = defaults.settings(&remains.configs).tier_keep_deleted_ms;
         }
     }
+
     let Some(at_ms) = remains.purge_at_ms else {
         let at_ms = Some(now.now_ms().saturating_add_unsigned(kept_ms));
         return Ok(Some(MetadataCommand::PlanPurge { topic_id, at_ms }));
@@ -87,7 +93,8 @@ async fn next_step(
     Ok(is_due.then_some(MetadataCommand::PlanPurge { topic_id, at_ms: None }))
 }
 
-/// Takes the last folder first, so that a partition loses its manifests before the objects that they name.
+/// Deletes folders with all their content. It takes the last subfolder first, so that a partition loses its manifests
+/// before the objects that they name.
 async fn delete_folders(bucket: &Bucket, mut folders: Vec<String>) -> Result<(), ColdError> {
     while let Some(folder) = folders.pop() {
         let listing = bucket.list(&folder).await?;

@@ -25,6 +25,7 @@ pub(super) async fn run(node: &Node, lease: &LeaseHolder) {
     let mut busy = BTreeSet::new();
     let mut rounds = FuturesUnordered::new();
     loop {
+        // A leader that is left in `known` afterwards has lost its partition.
         let mut known = std::mem::take(&mut idle);
         for open in replicas(node) {
             let identity = open.group.identity();
@@ -48,6 +49,7 @@ pub(super) async fn run(node: &Node, lease: &LeaseHolder) {
         for identity in known.into_keys() {
             node.plane.cold.faults.rounds.lock().remove(&identity);
         }
+
         let mut next_look = tick(node).boxed();
         loop {
             let leader: Leader<'_> = tokio::select! {

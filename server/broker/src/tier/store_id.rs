@@ -1,4 +1,5 @@
-//! Checks which store this broker has, and reports it, so that private directories cannot pass as a shared store.
+//! Checks which object store this broker has, and reports its ID to the cluster. The IDs reveal brokers whose
+//! `tier_url` names a private directory instead of a shared store.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -45,12 +46,14 @@ pub(super) async fn run(node: &Node) {
             outages::note(node, true).await;
         };
         outages::note(node, found.is_err()).await;
+
         let is_reported = match found {
             Ok(found) | Err(ColdError::OtherStore { found, .. }) => report(node, Some(found)).await,
             Err(ColdError::NoStore | ColdError::NoId) => report(node, None).await,
             // An outage says nothing about which store it is.
             Err(_) => true,
         };
+
         let fault = found.err().filter(|error| is_needed || *error != ColdError::NoStore);
         let before = std::mem::replace(&mut *node.plane.cold.faults.store.lock(), fault.clone());
         match &fault {
@@ -58,6 +61,7 @@ pub(super) async fn run(node: &Node) {
             None if before.is_some() => tracing::info!("object store usable again"),
             _ => {}
         }
+
         if fault.is_some() || !is_reported {
             sleep(RETRY).await;
         } else if is_needed {
@@ -69,19 +73,22 @@ pub(super) async fn run(node: &Node) {
     }
 }
 
-/// Returns the ID of the store. A store without one gets one, unless the cluster has objects, which it must then lack.
+/// Returns the ID of the store. A store without an ID gets a new one, unless the cluster has objects already: the store
+/// is then the wrong one, or has lost them.
 async fn identify(node: &Node, is_needed: bool) -> Result<StoreId, ColdError> {
     let bucket = &node.plane.cold.bucket;
     match bucket.check().await {
         Err(ColdError::NoId | ColdError::Store(_)) if !is_needed && !node.config.tier_read_only => {}
         checked => return checked,
     }
+
     let environment = node.host.environment();
     let number = u128::from(environment.random_u64()) << 64 | u128::from(environment.random_u64());
     bucket.create_id(StoreId::new(number.to_be_bytes())).await?;
     bucket.check().await
 }
 
+/// Reports the ID of this broker's store. Returns whether the metadata has it.
 async fn report(node: &Node, store_id: Option<StoreId>) -> bool {
     let broker_id = node.config.node_id;
     let is_known = node.metadata.state().borrow().tier().stores.get(&broker_id) == store_id.as_ref();

@@ -1,5 +1,8 @@
-//! Keeps the tail on the brokers short: seals segments for their upload, and deletes uploaded ones from a low disk. It
-//! makes no request to the store. While the disk has room, the leader's rounds check the objects and delete them.
+//! Keeps the *tail* short: the part of a tiered partition that is on the brokers' disks.
+//!
+//! This module seals segments for their upload, and deletes uploaded ones when a disk is low on space. It makes no
+//! request to the store, so it also works while the store hangs. While the disks have room, the leader's rounds delete
+//! the segments instead, after checking their objects.
 
 use std::sync::Arc;
 
@@ -69,6 +72,7 @@ pub(super) fn due_local_start(node: &Node, open: &OpenPartition) -> Option<Offse
     if !settings.offloads() {
         return None;
     }
+
     let group = &open.group;
     let now_ms = node.plane.now_ms();
     let segments = group.reader().segments_at(now_ms);
@@ -81,6 +85,7 @@ pub(super) fn due_local_start(node: &Node, open: &OpenPartition) -> Option<Offse
     } else {
         settings.local_retention_bytes
     };
+
     let tail = LogConfig { retention_bytes, retention_ms: settings.local_retention_ms, ..LogConfig::default() };
     // Records leave the brokers only once a manifest names them, so that a recovery finds them.
     let published_end = *open.published_end.lock();
@@ -96,6 +101,7 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
     if !leadership.is_serving || !settings.is_tiered {
         return Ok(());
     }
+
     let state = group.tier_state();
     let now_ms = node.plane.now_ms();
     let lacks_room = settings.offloads() && disks::is_low_for_any(node, group.identity());
@@ -108,6 +114,7 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
     {
         group.change_tier(&TierEntry::LocalStart { offset }, leadership.epoch).await?;
     }
+
     let published_end = *open.published_end.lock();
     let has_store = node.plane.cold.faults.store.lock().is_none();
     if settings.offloads()
@@ -116,6 +123,7 @@ async fn shorten(node: &Node, open: &OpenPartition) -> Result<(), ProduceError> 
     {
         group.change_tier(&TierEntry::LocalStart { offset }, leadership.epoch).await?;
     }
+
     let active = group.reader().active_segment(now_ms);
     let age_max_ms = grace::seal_after_ms(node, group, &settings).unwrap_or(u64::MAX).min(settings.segment_ms);
     let is_old = active.first_append_time_ms.is_none_or(|ms| ms.saturating_add_unsigned(age_max_ms) <= now_ms);

@@ -35,7 +35,7 @@ impl Uplink {
         self.leader_count.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns when an upload of this size may start.
+    /// Reserves the rate for an upload of this size, and returns when the upload may start.
     pub(super) fn book(&self, bytes: usize) -> Instant {
         let mut free_at = self.free_at.lock();
         let start = Instant::now().max(*free_at);

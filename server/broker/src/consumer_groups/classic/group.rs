@@ -15,10 +15,10 @@ use super::messages::{Claim, ENTRY_BYTES, Join, Joined, Phase, Refusal, Synced, 
 /// How long the first members of a group wait for further ones, so that they share one rebalance.
 const GATHERING: Duration = Duration::from_millis(500);
 
-/// The memory of one group.
+/// The most memory that one group may use.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// The size of all assignments of a generation. Larger ones do not fit into a command.
+/// The maximum size of all assignments of a generation. Larger ones do not fit into a command.
 const ASSIGNMENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// The maximum number of strategies of a member.
@@ -48,6 +48,7 @@ pub struct ClassicGroup {
     stored: Option<u32>,
     /// The most recent write, if it has not begun.
     unwritten: Option<Write>,
+    /// Numbers the writes. Only the outcome of the most recent one answers the members.
     writes: u64,
     is_writing: bool,
 }
@@ -89,7 +90,8 @@ impl Member {
         self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, subscription)| subscription)
     }
 
-    /// A member sends no heartbeats while it waits for an answer.
+    /// Checks whether the session has expired. It cannot while the member waits for an answer, because the member sends
+    /// no heartbeats then.
     fn has_expired(&self, now: Instant) -> bool {
         let is_waiting = self.join.as_ref().is_some_and(|join| !join.is_closed())
             || self.sync.as_ref().is_some_and(|sync| !sync.is_closed());
@@ -104,6 +106,8 @@ impl Member {
 
 /// Requests of members.
 impl ClassicGroup {
+    /// Adds or replaces a member, and begins a rebalance unless nothing has changed. The answer waits for that
+    /// rebalance.
     pub fn join(&mut self, join: Join, now: Instant) -> Result<Answer<Joined>, Refusal> {
         let is_known = self.members.contains_key(&join.member_id);
         let before = self.instance(join.member.instance_id.as_ref());
@@ -115,6 +119,7 @@ impl ClassicGroup {
         if self.bytes() + join.bytes() > BYTES_MAX + replaced.map_or(0, Member::bytes) {
             return Err(Refusal::Full);
         }
+
         let Join { member_id, is_new, can_repeat, member, protocol_type, protocols } = join;
         if is_new && can_repeat && member.instance_id.is_none() {
             self.invited.insert(member_id, now + millis(member.session_timeout_ms));
@@ -123,6 +128,7 @@ impl ClassicGroup {
         if !is_new && !is_known && self.invited.remove(&member_id).is_none() {
             return Err(Refusal::UnknownMember);
         }
+
         let (sender, receiver) = oneshot::channel();
         let mut joined = Member { stored: member, protocols, heard_at: now, join: Some(sender), sync: None };
         let before_id = before.unwrap_or_else(|| member_id.clone());
@@ -144,6 +150,7 @@ impl ClassicGroup {
         if is_leader {
             self.leader = Some(member_id.clone());
         }
+
         match self.phase {
             // The new ID of a static member is stored before the member is answered.
             Phase::Stable if is_unchanged && is_new => self.write(),
@@ -179,6 +186,7 @@ impl ClassicGroup {
         if assignments.values().map(Bytes::len).sum::<usize>() > ASSIGNMENT_BYTES_MAX {
             return Err(Refusal::TooLarge);
         }
+
         let (sender, receiver) = oneshot::channel();
         if let Some(member) = self.members.get_mut(&member_id) {
             answer(&mut member.sync.replace(sender), Err(Refusal::Rebalancing));
@@ -219,6 +227,7 @@ impl ClassicGroup {
         Ok(())
     }
 
+    /// Returns the member that a request comes from. An unknown one is fenced if another member has its instance ID.
     fn identify(&self, claim: &Claim) -> Result<MemberId, Refusal> {
         let known = claim.member_id.clone().filter(|member_id| self.members.contains_key(member_id));
         known.ok_or_else(|| {
@@ -382,6 +391,7 @@ impl ClassicGroup {
             }
             !is_removed
         });
+
         if self.members.len() == count {
             return;
         }
@@ -419,6 +429,7 @@ impl ClassicGroup {
         let Some(leader) = joined.clone().find(|id| self.leader.as_ref() == Some(id)).or(joined.next()).cloned() else {
             return;
         };
+
         // Each member votes for the first of its strategies that all support.
         let mut supporters = BTreeMap::<&str, usize>::new();
         for member in self.members.values() {
@@ -434,6 +445,7 @@ impl ClassicGroup {
         for member in self.members.values_mut() {
             member.stored.subscription = member.subscription(&self.protocol).cloned().unwrap_or_default();
         }
+
         // Kafka's generations are positive `i32`s.
         self.generation = self.generation % i32::MAX.unsigned_abs() + 1;
         self.phase = Phase::Completing;

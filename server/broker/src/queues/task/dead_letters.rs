@@ -77,6 +77,7 @@ pub(super) async fn copy(
     let count = metadata.topic(topic_id).map_or(1, |topic| topic.partition_count().max(1));
     // The writer may have been chosen for an earlier dead-letter topic with more partitions.
     let writer = writer.filter(|writer| writer.partition.get() < count);
+
     let new_writer = async {
         let producer = node.producer_ids.next(node.config.node_id, &node.metadata).await;
         let producer = producer.map_err(|_| unavailable("no producer ID is available"))?;
@@ -93,6 +94,7 @@ pub(super) async fn copy(
             written => written.map(Copied::Below),
         }
     };
+
     let copied = timeout(COPY_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(unavailable("no answer in time")));
     copied.unwrap_or_else(|error| Copied::Failed(error.message))
 }
@@ -108,6 +110,7 @@ async fn letters(
     let mut history = History::new(&reader.hosted, &node.plane.blocking);
     let offsets: Vec<Offset> = dead.iter().map(|dead| dead.offset).collect();
     let records = reader.run(&node.plane.blocking, move |reader| reader.read_each(&offsets)).await?;
+
     let mut letters = Vec::with_capacity(records.len());
     for (dead, (offset, record)) in dead.iter().zip(records) {
         let failures = history.failures(offset, dead.last_failure).await?;
@@ -131,6 +134,7 @@ async fn letters(
         ];
         let reason = failures.iter().find_map(|(_, failure)| failure.reason.as_deref());
         added.extend(reason.map(|reason| (queue::DLQ_REASON, reason.to_owned())));
+
         let original_ms = record.as_ref().map(|record| record.content.timestamp_ms);
         let letter = Letter { number: dead.number, record: v1::Record::default(), original_ms, added };
         letters.push(match record {
@@ -152,6 +156,7 @@ async fn write_letters(
     let mut letters = letters.into_iter();
     let Some(mut first) = letters.next() else { return Ok(0) };
     let mut end = first.number;
+
     // Write the first dead letter alone. A topic accepts any sequence number from an unknown producer. If two were sent
     // together, it could reject the first, accept the second, and mistake a retry of the first for a duplicate.
     let mut written = write(node, topic_id, writer.partition, vec![first.batch(writer.producer)?], &mut end).await;
@@ -166,6 +171,7 @@ async fn write_letters(
         }
         written => written?,
     }
+
     let rest: Vec<RecordBatch> = letters.map_while(|letter| letter.batch(writer.producer).ok()).collect();
     if !rest.is_empty() {
         // Ignore errors: `end` counts only the stored dead letters, so the next attempt starts with the one that
@@ -193,6 +199,7 @@ impl Letter {
         let own = own.map(|header| RecordHeader { key: &header.key, value: header.value.as_deref() });
         let added = added.iter().map(|(key, text)| RecordHeader { key, value: Some(text.as_bytes()) });
         let headers: Vec<RecordHeader<'_>> = own.chain(added).collect();
+
         // Sequence numbers wrap around, as for every producer.
         let sequence = u32::try_from(number % (u64::from(Sequence::MAX.get()) + 1)).unwrap_or(0);
         let stamp = ProducerStamp { id, epoch: ProducerEpoch::new(0), base_sequence: Some(Sequence::new(sequence)) };

@@ -64,6 +64,7 @@ pub(crate) async fn run(node: Arc<Node>, queues: Arc<QueueTasks>) {
                 }
             }
         }
+
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => break,
@@ -71,6 +72,7 @@ pub(crate) async fn run(node: Arc<Node>, queues: Arc<QueueTasks>) {
             () = &mut monitor => break,
         }
     }
+
     for Running { task, .. } in tasks.into_values() {
         task.abort();
         // Waits until the cancelled task has dropped its reference to the node.
@@ -92,12 +94,14 @@ impl Known {
                 }
             }
         }
+
         let topics: BTreeSet<_> = now.changed_topics(&self.0).filter_map(|(old, new)| Some(old.and(new)?.id)).collect();
         let concerns_all = now.cluster_configs().queues_frozen != self.0.cluster_configs().queues_frozen;
         if concerns_all || !topics.is_empty() {
             let concerned = now.queues().filter(|queue| concerns_all || topics.contains(&queue.topic_id));
             changes.extend(concerned.map(|queue| Change::Refresh(queue.name.clone())));
         }
+
         self.0 = now.clone();
         changes
     }
