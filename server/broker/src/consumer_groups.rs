@@ -90,7 +90,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often expired groups are deleted.
-const TIDY_INTERVAL: Duration = Duration::from_secs(60);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How many earlier snapshots of the coordinator's state are kept, to measure how fast each group's offsets advance.
 /// Snapshots are cheap, as they share unchanged data.
@@ -189,7 +189,7 @@ impl Groups {
             let Ok(led) = leadership.wait_for(|leadership| leadership.is_serving).await.map(|led| *led) else { return };
             // Accept members only after a quorum has confirmed this broker's leadership. Otherwise another broker may
             // already lead, and the members must look for it.
-            if !self.is_certain().await {
+            if !self.is_confirmed_leader().await {
                 sleep(RETRY).await;
                 continue;
             }
@@ -210,7 +210,7 @@ impl Groups {
                 () = self.rebalance_groups() => {}
                 () = self.run_classic() => {}
                 () = self.confirm() => {}
-                () = self.tidy() => {}
+                () = self.expire_idle_groups() => {}
             }
 
             // Dropping the sessions ends every member's stream.
@@ -230,7 +230,7 @@ impl Groups {
 
     /// Checks that this broker coordinates its groups, and that everything committed before is visible.
     pub async fn is_active(&self) -> bool {
-        self.is_certain().await && self.classic.lock().is_some()
+        self.is_confirmed_leader().await && self.classic.lock().is_some()
     }
 
     /// Returns the replicated state of all groups and transactional ids of this coordinator.
@@ -389,13 +389,13 @@ impl Groups {
         let (group, mut withheld, unstable) = self
             .coordinator
             .look(|groups| (groups.snapshot(group_id), groups.withheld(group_id), groups.unstable(group_id)));
-        let (given_up, callers) = {
+        let (released, callers) = {
             let mut sessions = self.sessions.lock();
             let Some(sessions) = sessions.as_mut() else { return Plan::default() };
             sessions.match_members(group_id, group.iter().flat_map(|group| group.members()), now);
             let owners = group.iter().flat_map(|group| group.owners());
             (
-                sessions.given_up(group_id, owners.map(|(partition, owner)| (partition, &owner.member_id))),
+                sessions.released(group_id, owners.map(|(partition, owner)| (partition, &owner.member_id))),
                 sessions.callers(group_id),
             )
         };
@@ -411,7 +411,7 @@ impl Groups {
             Some(caller) => caller.may(Operation::Read, Resource::Topic(topic)),
             None => assigned.contains(topic),
         };
-        let mut plan = rebalance::plan(&group, &metadata, &mut patterns, &given_up, &may_read);
+        let mut plan = rebalance::plan(&group, &metadata, &mut patterns, &released, &may_read);
 
         if let Some(sessions) = self.sessions.lock().as_mut() {
             // An assignment carries the offset at which reading starts, so it waits for the owner's own transaction
@@ -433,7 +433,7 @@ impl Groups {
         loop {
             self.heard.notified().await;
             let started_at = Instant::now();
-            if !self.is_certain().await {
+            if !self.is_confirmed_leader().await {
                 return;
             }
             self.confirmed.send_replace(Some(started_at));
@@ -442,12 +442,12 @@ impl Groups {
     }
 
     /// Returns whether this broker was still the leader when the call started.
-    async fn is_certain(&self) -> bool {
+    async fn is_confirmed_leader(&self) -> bool {
         matches!(timeout(CONFIRM_TIMEOUT, self.coordinator.confirm()).await, Ok(Ok(())))
     }
 
     /// Periodically deletes the groups that have been empty for too long, and takes the snapshots in `earlier`.
-    async fn tidy(&self) {
+    async fn expire_idle_groups(&self) {
         let mut idle_groups = IdleGroups::default();
         self.earlier.lock().clear();
         *self.at_sources.lock() = SourceGroups::default();
@@ -460,7 +460,7 @@ impl Groups {
                 }
                 earlier.push_back(now);
             }
-            sleep(TIDY_INTERVAL).await;
+            sleep(EXPIRY_INTERVAL).await;
 
             let Some(running) = self.clock.running() else { continue };
             let Some(retention) = self.defaults.borrow().offsets_retention() else { continue };

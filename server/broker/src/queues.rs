@@ -6,7 +6,7 @@
 //! - `dispatcher`: decides which records of a partition are delivered, and what to commit. Pure
 //! - `task`: does the I/O for the dispatchers of a queue, and writes its dead letters
 //! - `partition`, `members`: the state of a task; `commands`: its interface
-//! - `record`, `reader`, `sightings`, `history`: records, failures and results, as read from the log
+//! - `record`, `reader`, `first_seen`, `history`: records, failures and results, as read from the log
 //! - `budget`, `retention`, `overdue`: the limits of memory, and of how long records are held
 //! - `owner`, `holds`: the permissions with which a queue writes dead letters and holds records
 //! - `starts`: where unused queues begin after a forced recovery
@@ -19,6 +19,7 @@ mod budget;
 pub mod calls;
 mod commands;
 mod dispatcher;
+mod first_seen;
 mod history;
 pub mod holds;
 mod members;
@@ -30,7 +31,6 @@ mod reader;
 mod record;
 pub mod retention;
 pub mod share;
-mod sightings;
 mod starts;
 mod task;
 mod transactions;

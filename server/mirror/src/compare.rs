@@ -71,7 +71,7 @@ fn compare(
     let base = |batch: &RecordBatch| batch.header().base_offset();
     let mut same = Vec::new();
     for batch in ours.iter().filter(|it| offsets.start <= base(it) && it.header().next_offset() <= offsets.end) {
-        let other = theirs.binary_search_by_key(&base(batch), base).map(|place| &theirs[place]);
+        let other = theirs.binary_search_by_key(&base(batch), base).map(|index| &theirs[index]);
         if other
             .is_ok_and(|it| it.header().crc() == batch.header().crc() && it.records_bytes() == batch.records_bytes())
         {

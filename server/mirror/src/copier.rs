@@ -40,7 +40,7 @@ const TICK: Duration = Duration::from_millis(250);
 const TOMBSTONES_KEPT_MIN: Duration = Duration::from_secs(60);
 
 /// The result of the last request for the source's layout.
-struct Found {
+struct LastLayout {
     /// This cluster's metadata at the time of the request. The layout says nothing about topics that were added since.
     asked_for: MetadataState,
     layout: Result<Layout, SourceError>,
@@ -58,7 +58,7 @@ pub(crate) async fn run(run: Arc<Run>) {
 }
 
 /// Reads the source's layout in each round, and sooner when a link has found it outdated.
-async fn find_leaders(run: &Run, found: watch::Sender<Option<Found>>) {
+async fn find_leaders(run: &Run, found: watch::Sender<Option<LastLayout>>) {
     let mut source = run.source();
     let mut pause = TICK;
     loop {
@@ -66,20 +66,20 @@ async fn find_leaders(run: &Run, found: watch::Sender<Option<Found>>) {
         let names: Vec<_> =
             run.topics_in(&state, MirrorPhase::Copying).iter().map(|it| it.topic.name.clone()).collect();
         let layout = source.layout(Some(&names)).await;
-        found.send_replace(Some(Found { asked_for: state, layout }));
+        found.send_replace(Some(LastLayout { asked_for: state, layout }));
 
         sleep(pause).await;
         let is_troubled = timeout(ROUND_INTERVAL, run.layout_is_outdated.notified()).await.is_ok();
         pause = if is_troubled { (pause + TICK).min(ROUND_INTERVAL / 2) } else { TICK };
         // The layout keeps being wrong, so the broker that answers may be cut off from its cluster. Ask another one.
         if pause == ROUND_INTERVAL / 2 {
-            source.hang_up();
+            source.disconnect();
         }
     }
 }
 
 /// Keeps one link running for each broker of the source that leads a partition which this broker copies.
-async fn assign(run: &Arc<Run>, mut found: watch::Receiver<Option<Found>>) {
+async fn assign(run: &Arc<Run>, mut found: watch::Receiver<Option<LastLayout>>) {
     let mut links = BTreeMap::<String, Link>::new();
     let mut confirmed = BTreeMap::new();
     loop {
@@ -130,7 +130,7 @@ async fn confirm_leaderships(run: &Run, confirmed: &mut BTreeMap<LogIdentity, Ta
 }
 
 /// Returns the partitions to copy, by the address of their leader at the source. Notes a problem for each other one.
-fn plan(run: &Run, led: &BTreeMap<LogIdentity, Target>, found: &Found) -> BTreeMap<String, Vec<Assignment>> {
+fn plan(run: &Run, led: &BTreeMap<LogIdentity, Target>, found: &LastLayout) -> BTreeMap<String, Vec<Assignment>> {
     let state = run.changes.state();
     let mut plan = BTreeMap::<_, Vec<_>>::new();
     for copy in run.topics_in(&state, MirrorPhase::Copying) {
@@ -155,7 +155,9 @@ fn plan(run: &Run, led: &BTreeMap<LogIdentity, Target>, found: &Found) -> BTreeM
                 run.progress.note_problem(log, error.to_problem());
             } else if copy.mirrored.stops.get(&log.partition).is_none_or(|stop| stop.is_accepted) {
                 match assignment(copy, log, target, found) {
-                    Ok(assignment) => plan.entry(assignment.place.address.clone()).or_default().push(assignment),
+                    Ok(assignment) => {
+                        plan.entry(assignment.source_partition.address.clone()).or_default().push(assignment);
+                    }
                     Err(error) => {
                         run.progress.note_problem(log, CopyError::Source(error).to_problem());
                         run.layout_is_outdated.notify_one();
@@ -171,7 +173,7 @@ fn assignment(
     copy: TopicCopy<'_>,
     log: LogIdentity,
     target: &Target,
-    found: &Found,
+    found: &LastLayout,
 ) -> Result<Assignment, SourceError> {
     let TopicCopy { topic, mirrored } = copy;
     let layout = found.layout.as_ref().map_err(SourceError::clone)?;
@@ -184,7 +186,7 @@ fn assignment(
     Ok(Assignment {
         log,
         target: target.clone(),
-        place: layout.place(&topic.name, log.partition)?,
+        source_partition: layout.partition(&topic.name, log.partition)?,
         first_offset: mirrored.starts.get(log.partition.get() as usize).copied().unwrap_or(Offset::ZERO),
         tombstones_kept: copy.is_compacted().then_some(tombstones_kept),
         is_transient: copy.is_transient(),

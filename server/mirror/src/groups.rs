@@ -19,7 +19,7 @@ use tidelog_raft::metadata::{MirrorPhase, Topic};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::compare::differences;
-use crate::doubt;
+use crate::divergence;
 use crate::progress::GroupsRound;
 use crate::run::{ROUND_INTERVAL, ROUND_INTERVAL_MIN, Run, coordinator_topic};
 use crate::source::Source;
@@ -31,7 +31,7 @@ use crate::source::layout::Layout;
 const RENEW_AFTER_MS: i64 = 60 * 60 * 1000;
 
 /// A group as the source has it, with its offsets in mirrored partitions.
-struct Wanted {
+struct GroupToCopy {
     id: GroupId,
     coordinator: Arc<Groups>,
     has_members: bool,
@@ -102,10 +102,10 @@ async fn read_all(
     source: &mut Source,
     led: &[LogIdentity],
     problems: &mut Vec<String>,
-) -> Result<(Vec<Wanted>, Layout), SourceError> {
+) -> Result<(Vec<GroupToCopy>, Layout), SourceError> {
     let state = run.changes.state();
     let copies = run.topics_in(&state, MirrorPhase::Copying);
-    let mut all = Vec::<Wanted>::new();
+    let mut all = Vec::<GroupToCopy>::new();
     if copies.is_empty() {
         return Ok((all, Layout::default()));
     }
@@ -144,7 +144,7 @@ async fn read(
     group: &SourceGroup,
     led: &[LogIdentity],
     topics: &BTreeMap<&str, &Topic>,
-) -> Result<Option<Wanted>, GroupError> {
+) -> Result<Option<GroupToCopy>, GroupError> {
     let id = GroupId::new(group.name.as_str());
     let is_elsewhere = |id| run.node().coordinator_log(id).is_none_or(|log| !led.contains(&log));
     if group.is_share_group || !run.selection.has_group(&group.name) || id.as_ref().is_ok_and(is_elsewhere) {
@@ -167,7 +167,14 @@ async fn read(
 
     let id = id?;
     let coordinator = run.changes.coordinator(&id).ok_or(GroupError::CoordinatorChanging)?;
-    Ok(Some(Wanted { id, coordinator, has_members: group.has_members, positions, other_topics, namesakes: Vec::new() }))
+    Ok(Some(GroupToCopy {
+        id,
+        coordinator,
+        has_members: group.has_members,
+        positions,
+        other_topics,
+        namesakes: Vec::new(),
+    }))
 }
 
 /// Stores the offsets of the groups, and returns a report for each group that is stored.
@@ -175,7 +182,7 @@ async fn store_all(
     run: &Run,
     source: &mut Source,
     layout: &Layout,
-    all: &[Wanted],
+    all: &[GroupToCopy],
     problems: &mut Vec<String>,
 ) -> Vec<v1::MirroredGroup> {
     // Only an offset that has risen can lie beyond the end of the copy.
@@ -193,11 +200,11 @@ async fn store_all(
         problems.push(format!("groups are not copied: {reason}"));
         return Vec::new();
     }
-    let doubtful = doubt::doubtful(run, source, layout, &ends).await;
+    let possibly_diverged = divergence::possibly_diverged(run, source, layout, &ends).await;
 
     let mut reports = Vec::new();
     for wanted in all {
-        let (report, offsets) = plan(run, wanted, &ends, &doubtful, problems);
+        let (report, offsets) = plan(run, wanted, &ends, &possibly_diverged, problems);
         match run.changes.copy_offsets(&wanted.coordinator, &wanted.id, &offsets).await {
             Ok(()) => reports.push(report),
             Err(reason) => problems.push(format!("group {} is not copied: {reason}", wanted.id)),
@@ -209,9 +216,9 @@ async fn store_all(
 /// Returns the state that a group will have, and the offsets to store for it.
 fn plan(
     run: &Run,
-    wanted: &Wanted,
+    wanted: &GroupToCopy,
     ends: &BTreeMap<LogIdentity, Offset>,
-    doubtful: &BTreeSet<LogIdentity>,
+    possibly_diverged: &BTreeSet<LogIdentity>,
     problems: &mut Vec<String>,
 ) -> (v1::MirroredGroup, Vec<(LogIdentity, CommittedOffset)>) {
     let state = run.changes.state();
@@ -233,7 +240,7 @@ fn plan(
             report.moved += 1;
             continue;
         }
-        if doubtful.contains(&log) {
+        if possibly_diverged.contains(&log) {
             report.lowered += 1;
             problems.push(format!("offsets are not copied: the source may lack copied records of {}", position.topic));
             continue;

@@ -37,7 +37,7 @@ pub(crate) struct Gauges {
 }
 
 /// The partitions of a mirror that this broker leads, and that are not promoted.
-struct Share {
+struct LedPartitions {
     name: Name,
     report: v1::DescribeMirrorResponse,
     /// The longest time for which one of them has been behind its source. A partition that has not caught up under this
@@ -45,10 +45,10 @@ struct Share {
     behind: Duration,
 }
 
-impl Share {
+impl LedPartitions {
     fn all(node: &Node, mirrors: &AllProgress) -> Vec<Self> {
         let state = node.metadata.state().borrow().clone();
-        let share = |name: &Name| {
+        let led = |name: &Name| {
             let progress = mirrors.of(name);
             let mut report = status::local(node, &progress, name, false);
             report.partitions.retain(|partition| partition.state() != MirrorState::Promoted);
@@ -65,7 +65,7 @@ impl Share {
             });
             Self { name: name.clone(), report, behind: behind.max().unwrap_or_default() }
         };
-        state.mirrors().all().map(|(name, _)| share(name)).collect()
+        state.mirrors().all().map(|(name, _)| led(name)).collect()
     }
 
     /// Counts the offsets that the copies lacked at their last fetch.
@@ -98,11 +98,11 @@ fn excuse_amqp_queues(state: &MetadataState, report: &mut v1::DescribeMirrorResp
 /// Returns at most one finding for each rule about mirrors.
 pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
     let mut messages = BTreeMap::<AlertRule, Vec<String>>::new();
-    for share in Share::all(node, mirrors) {
-        let name = &share.name;
+    for led in LedPartitions::all(node, mirrors) {
+        let name = &led.name;
         let mut add = |rule, text: &str| messages.entry(rule).or_default().push(format!("mirror {name}: {text}"));
 
-        for it in &share.report.partitions {
+        for it in &led.report.partitions {
             if it.state() == MirrorState::Orphaned && it.partition == 0 {
                 add(
                     AlertRule::MirrorOrphaned,
@@ -116,7 +116,7 @@ pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
         }
 
         let left_behind = mirrors.of(name).left_behind.lock().clone();
-        for problem in &share.report.problems {
+        for problem in &led.report.problems {
             add(
                 if Some(problem) == left_behind.as_ref() {
                     AlertRule::MirrorSourceInUse
@@ -127,16 +127,16 @@ pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
             );
         }
 
-        for split in share.report.differences.iter().filter(|difference| difference.kind == GROUP_ON_BOTH_SIDES) {
+        for split in led.report.differences.iter().filter(|difference| difference.kind == GROUP_ON_BOTH_SIDES) {
             let group = split.group.as_deref().unwrap_or_default();
             add(AlertRule::MirrorGroupSplit, &format!("group {group}: {}; {}", split.message, split.remedy));
         }
-        for denied in share.report.differences.iter().filter(|difference| difference.kind == STANDBY_DENIED) {
+        for denied in led.report.differences.iter().filter(|difference| difference.kind == STANDBY_DENIED) {
             add(AlertRule::MirrorWaiting, &format!("{}; {}", denied.message, denied.remedy));
         }
 
-        if share.behind > BEHIND_MAX {
-            let seconds = share.behind.as_secs();
+        if led.behind > BEHIND_MAX {
+            let seconds = led.behind.as_secs();
             add(
                 AlertRule::MirrorBehind,
                 &format!("the copy is {seconds} s behind; see: tidelog mirror describe {name}"),
@@ -153,11 +153,11 @@ pub fn findings(node: &Node, mirrors: &AllProgress) -> Vec<Finding> {
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let shares = self.node.upgrade().map_or_default(|node| Share::all(&node, &self.mirrors));
-        let mut gauge = |name, help, value: fn(&Share) -> u64| {
+        let all = self.node.upgrade().map_or_default(|node| LedPartitions::all(&node, &self.mirrors));
+        let mut gauge = |name, help, value: fn(&LedPartitions) -> u64| {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            shares.iter().try_for_each(|share| {
-                ConstGauge::new(value(share)).encode(family.encode_family(&[("mirror", share.name.as_str())])?)
+            all.iter().try_for_each(|led| {
+                ConstGauge::new(value(led)).encode(family.encode_family(&[("mirror", led.name.as_str())])?)
             })
         };
 
@@ -173,7 +173,7 @@ impl Collector for Gauges {
         gauge(
             "mirror_lag_offsets",
             "Offsets that this broker's copies lacked at their last fetch, by mirror.",
-            Share::lag,
+            LedPartitions::lag,
         )?;
         gauge("mirror_behind_seconds", "The longest time since a copy was level with its source, by mirror.", |it| {
             it.behind.as_secs()

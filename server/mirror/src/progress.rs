@@ -65,17 +65,17 @@ pub(crate) struct PartitionProgress {
     /// When this broker began to lead the partition.
     pub(crate) led_since: Instant,
     /// The source's ends in the last good response.
-    pub(crate) seen: Option<Sighting>,
+    pub(crate) seen: Option<SourceEnds>,
     /// The oldest ends of the source that the copy has not reached. Under steady writes, the copy never reaches the
     /// newest ends, so it is measured against these.
-    goal: Option<Sighting>,
+    goal: Option<SourceEnds>,
     /// The last time at which the source had no record that the copy lacks now.
     level_at: Option<Instant>,
     /// Since when the source and the copy have had the same, unchanged end.
     quiet_since: Option<Instant>,
     pub(crate) problem: Option<Problem>,
     /// Whether the source was shorter than the copy, and has not been level with it since.
-    pub(crate) is_in_doubt: bool,
+    pub(crate) may_have_diverged: bool,
     /// Since when the source says that the topic does not exist.
     pub(crate) missing_since: Option<Instant>,
     /// How old the last copied batch was when this leader began.
@@ -86,7 +86,7 @@ pub(crate) struct PartitionProgress {
 
 /// The ends of the source's log in the response to a fetch.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sighting {
+pub(crate) struct SourceEnds {
     /// When the fetch was sent. The source has read its ends later, so they cover every record that it had at this
     /// time.
     pub(crate) at: Instant,
@@ -121,7 +121,7 @@ impl Progress {
             level_at: None,
             quiet_since: None,
             problem: None,
-            is_in_doubt: false,
+            may_have_diverged: false,
             missing_since: None,
             first_age: None,
             final_end: None,
@@ -136,27 +136,27 @@ impl Progress {
 
 impl PartitionProgress {
     /// Notes a good response, while the copy ends at `copied`.
-    pub(crate) fn note(&mut self, sighting: Sighting, copied: Offset) {
+    pub(crate) fn note(&mut self, source_ends: SourceEnds, copied: Offset) {
         self.level_at = self.level_at(copied);
-        self.goal = self.goal.filter(|goal| copied < goal.end).or(Some(sighting));
-        let is_quiet = copied == sighting.end && self.seen.is_none_or(|seen| seen.end == sighting.end);
+        self.goal = self.goal.filter(|goal| copied < goal.end).or(Some(source_ends));
+        let is_quiet = copied == source_ends.end && self.seen.is_none_or(|seen| seen.end == source_ends.end);
         self.quiet_since = is_quiet.then(|| self.quiet_since.unwrap_or_else(Instant::now));
-        self.seen = Some(sighting);
+        self.seen = Some(source_ends);
         self.problem = None;
-        self.is_in_doubt = false;
+        self.may_have_diverged = false;
     }
 
     /// Checks whether the source has deleted the topic. A source that may have lost records may have lost the topic
     /// too.
     pub(crate) fn is_orphaned(&self) -> bool {
-        !self.is_in_doubt && self.missing_since.is_some_and(|since| since.elapsed() >= MISSING_MIN)
+        !self.may_have_diverged && self.missing_since.is_some_and(|since| since.elapsed() >= MISSING_MIN)
     }
 
     /// Returns the last time up to which the copy has all records of the source. While a transaction is open there,
     /// that time stands still, because the records after its start cannot be copied.
     pub(crate) fn level_at(&self, copied: Offset) -> Option<Instant> {
-        let reached = [self.goal, self.seen].into_iter().flatten().filter(|sighting| sighting.end <= copied);
-        reached.map(|sighting| sighting.at).max().or(self.level_at)
+        let reached = [self.goal, self.seen].into_iter().flatten().filter(|source_ends| source_ends.end <= copied);
+        reached.map(|source_ends| source_ends.at).max().or(self.level_at)
     }
 
     /// Returns for how long the source was seen to end where the copy does.
@@ -180,7 +180,7 @@ mod tests {
             for (seconds, stable_end, end, level_seconds) in [(0, 3, 3, 0), (70, 3, 9, 0), (80, 10, 10, 80)] {
                 let at = began + Duration::from_secs(seconds);
                 let copied = Offset::new(stable_end);
-                progress.note(Sighting { at, stable_end: copied, end: Offset::new(end) }, copied);
+                progress.note(SourceEnds { at, stable_end: copied, end: Offset::new(end) }, copied);
                 assert_eq!(progress.level_at(copied), Some(began + Duration::from_secs(level_seconds)));
             }
         });

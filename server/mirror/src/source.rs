@@ -81,7 +81,7 @@ impl Source {
 
     /// Closes the connections, so that the next layout may come from another broker. One that is cut off from its
     /// cluster keeps naming the former leaders.
-    pub(crate) fn hang_up(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         self.connections.clear();
     }
 
@@ -101,7 +101,7 @@ impl Source {
         }
 
         if let Some(expected) = self.cluster_id.clone().filter(|expected| *expected != layout.cluster_id) {
-            self.hang_up();
+            self.disconnect();
             return Err(SourceError::OtherCluster { expected, found: layout.cluster_id });
         }
         self.known = layout.brokers.values().cloned().collect();

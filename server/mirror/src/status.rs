@@ -25,7 +25,7 @@ use crate::run::{TopicCopy, coordinator_topic, topics_of};
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The copy counts as caught up only if the source's end was read within this time.
-const SIGHTING_AGE_MAX: Duration = Duration::from_secs(5);
+const SOURCE_ENDS_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The most problems that a broker reports, beside those of its partitions.
 const PROBLEMS_MAX: usize = 100;
@@ -177,7 +177,8 @@ fn with_progress(
     if report.state() == MirrorState::Unspecified && progress.is_orphaned() && progress.final_end.is_none() {
         report.set_state(MirrorState::Orphaned);
     } else if report.state() == MirrorState::Unspecified {
-        let is_level = progress.seen.is_some_and(|seen| seen.stable_end <= end && seen.at.elapsed() < SIGHTING_AGE_MAX);
+        let is_level =
+            progress.seen.is_some_and(|seen| seen.stable_end <= end && seen.at.elapsed() < SOURCE_ENDS_AGE_MAX);
         let problem = progress.problem.filter(|_| copy.mirrored.phase == MirrorPhase::Copying);
         report.set_state(match &problem {
             _ if progress.final_end.is_some() => MirrorState::Promoting,
@@ -187,11 +188,12 @@ fn with_progress(
             None if is_level && !copy.mirrored.stops.contains_key(&log.partition) => MirrorState::CaughtUp,
             None => MirrorState::Copying,
         });
-        report.problem =
-            problem.map(|Problem { text, .. }| match progress.is_in_doubt && !text.starts_with(MAY_HAVE_DIVERGED) {
+        report.problem = problem.map(|Problem { text, .. }| {
+            match progress.may_have_diverged && !text.starts_with(MAY_HAVE_DIVERGED) {
                 true => format!("{MAY_HAVE_DIVERGED}, and {text}"),
                 false => text,
-            });
+            }
+        });
     }
     report
 }

@@ -36,9 +36,9 @@ use crate::source::Source;
 use crate::source::configs::{BROKER, ConfigsError};
 use crate::source::error::SourceError;
 use crate::source::layout::Layout;
-use crate::source::native::{Extent, Kind, Native, NativeError};
+use crate::source::native::{Kind, Native, NativeError, QueueScope};
 use crate::source::records::Bound;
-use crate::{doubt, report};
+use crate::{divergence, report};
 
 /// How often a round is *thorough*: it then also reads the configs of all topics, and the ends of promoted ones.
 const THOROUGH_INTERVAL: Duration = Duration::from_secs(30);
@@ -144,7 +144,7 @@ impl Offer {
             origins: self.check_new(state, name)?,
             id: self.layout.topic_id(name)?,
             configs: configs.ok_or(TopicError::NoConfigs)??,
-            starts: source.bounds(&self.layout.places(name)?, Bound::Start).await?,
+            starts: source.bounds(&self.layout.partitions(name)?, Bound::Start).await?,
         })
     }
 
@@ -240,7 +240,7 @@ impl Survey<'_> {
             }
         }
 
-        self.withhold_doubtful(&copies, &offer.layout, &mut configs).await;
+        self.withhold_possibly_diverged(&copies, &offer.layout, &mut configs).await;
         for copy in copies {
             if let Err(reason) = self.follow(copy, &offer.layout, configs.remove(copy.topic.name.as_str())).await {
                 self.problems.push(format!("changes of topic {} are not copied: {reason}", copy.topic.name));
@@ -283,12 +283,12 @@ impl Survey<'_> {
 
     async fn copy_queues(&mut self, offer: &Offer) -> Result<Differences, SurveyError> {
         let Self { run, source, queues, standby, problems, .. } = self;
-        let extent = Extent {
+        let scope = QueueScope {
             has_image: run.changes.state().cluster_version() >= Some(ClusterVersion::FIFTH),
             users: &standby.as_ref().map_or_default(|standby| standby.users.clone()),
         };
         match &self.kind {
-            Kind::Tidelog(native) => queues.copy(run, source, native, offer, extent, problems).await,
+            Kind::Tidelog(native) => queues.copy(run, source, native, offer, scope, problems).await,
             Kind::Kafka if !run.changes.definition.groups.is_empty() => {
                 let differences = Differences::default();
                 Ok(ShareGroups { run, source, layout: &offer.layout, differences }.copy(problems).await?)
@@ -340,7 +340,7 @@ impl Survey<'_> {
     }
 
     /// Replaces the changed configs of topics by an error if the source may have diverged in them.
-    async fn withhold_doubtful(
+    async fn withhold_possibly_diverged(
         &mut self,
         copies: &[TopicCopy<'_>],
         layout: &Layout,
@@ -351,8 +351,9 @@ impl Survey<'_> {
             Some(Err(_)) | None => false,
         };
         let changed: Vec<_> = copies.iter().filter(has_changed).map(|copy| &**copy.topic).collect();
-        let doubtful = doubt::doubtful_topics(self.run, &mut self.source, layout, &changed).await;
-        for topic in changed.into_iter().filter(|topic| doubtful.contains(&topic.id)) {
+        let possibly_diverged =
+            divergence::possibly_diverged_topics(self.run, &mut self.source, layout, &changed).await;
+        for topic in changed.into_iter().filter(|topic| possibly_diverged.contains(&topic.id)) {
             configs.insert(topic.name.to_string(), Err(ConfigsError::PossiblyDiverged));
         }
     }
@@ -390,8 +391,8 @@ impl Survey<'_> {
         let mut found = Vec::new();
         for copy in copies {
             let name = &copy.topic.name;
-            let Some(places) = layout.places(name).ok().filter(|_| copy.follows(&layout)) else { continue };
-            let theirs = self.source.bounds(&places, Bound::End).await.unwrap_or_default();
+            let Some(partitions) = layout.partitions(name).ok().filter(|_| copy.follows(&layout)) else { continue };
+            let theirs = self.source.bounds(&partitions, Bound::End).await.unwrap_or_default();
             for (number, end) in theirs.into_iter().enumerate() {
                 let copied = copy.mirrored.ends.get(number).map_or(0, |copied| copied.get());
                 if end.get() > copied {

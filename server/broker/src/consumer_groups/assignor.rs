@@ -13,7 +13,7 @@ pub(crate) struct AssignmentInput<'a> {
     /// The members, in a stable order that does not depend on when they joined.
     pub(crate) members: Vec<Reader<'a>>,
     /// The partitions to assign, sorted by topic and partition number, without duplicates.
-    pub(crate) partitions: Vec<Shared<'a>>,
+    pub(crate) partitions: Vec<AssignablePartition<'a>>,
 }
 
 /// A member that subscribes to topics.
@@ -25,7 +25,7 @@ pub(crate) struct Reader<'a> {
 
 /// A partition to assign.
 #[derive(Clone, Debug)]
-pub(crate) struct Shared<'a> {
+pub(crate) struct AssignablePartition<'a> {
     pub(crate) identity: LogIdentity,
     /// The racks that hold a replica of the partition.
     pub(crate) racks: BTreeSet<&'a str>,
@@ -56,8 +56,8 @@ impl AssignmentInput<'_> {
     /// Gives each subscriber of a topic a consecutive range of its partitions.
     fn range(&self) -> Vec<Option<usize>> {
         let mut by_topic: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
-        for (place, partition) in self.partitions.iter().enumerate() {
-            by_topic.entry(partition.identity.topic_id).or_default().push(place);
+        for (index, partition) in self.partitions.iter().enumerate() {
+            by_topic.entry(partition.identity.topic_id).or_default().push(index);
         }
 
         let mut readers = vec![None; self.partitions.len()];
@@ -65,8 +65,8 @@ impl AssignmentInput<'_> {
             let members: Vec<usize> =
                 (0..self.members.len()).filter(|member| self.wants(*member, partitions[0])).collect();
             let mut left = partitions.into_iter();
-            for (place, member) in members.iter().enumerate() {
-                let count = left.len().div_ceil(members.len() - place);
+            for (index, member) in members.iter().enumerate() {
+                let count = left.len().div_ceil(members.len() - index);
                 left.by_ref().take(count).for_each(|partition| readers[partition] = Some(*member));
             }
         }

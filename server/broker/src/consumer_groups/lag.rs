@@ -177,11 +177,11 @@ async fn ask(node: &Node, leader: BrokerId, committed: &Committed, earlier: &App
         let offset = |listed: &Option<v1::ListedOffset>| listed.as_ref()?.offset;
         let Some((start, end)) = offset(start).zip(offset(end)) else { continue };
         reported.ranges.insert(*partition, (start, end));
-        for place in offsets.iter().map(|offset| (*partition, start.max(*offset))).filter(|(_, next)| *next < end) {
-            if let Some(time_ms) = earlier.get(&place).copied().flatten() {
-                reported.appended_ms.insert(place, Some(time_ms));
+        for position in offsets.iter().map(|offset| (*partition, start.max(*offset))).filter(|(_, next)| *next < end) {
+            if let Some(time_ms) = earlier.get(&position).copied().flatten() {
+                reported.appended_ms.insert(position, Some(time_ms));
             } else {
-                wanted.insert(place);
+                wanted.insert(position);
             }
         }
     }
@@ -189,7 +189,8 @@ async fn ask(node: &Node, leader: BrokerId, committed: &Committed, earlier: &App
     let queries =
         wanted.iter().map(|(partition, next)| query(*partition, v1::NamedOffset::Latest, Some(*next))).collect();
     let times = list(node, leader, queries).await;
-    let found = wanted.into_iter().zip(times).filter_map(|(place, listed)| Some((place, listed?.waiting_since_ms)));
+    let found =
+        wanted.into_iter().zip(times).filter_map(|(position, listed)| Some((position, listed?.waiting_since_ms)));
     reported.appended_ms.extend(found);
     reported
 }

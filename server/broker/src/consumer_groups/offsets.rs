@@ -60,8 +60,8 @@ pub(crate) fn committed(
     time_ms: i64,
 ) -> Result<BTreeMap<LogIdentity, CommittedOffset>, v1::Error> {
     let mut committed = BTreeMap::new();
-    for (place, offset) in offsets.iter().enumerate() {
-        let path = format!("offsets[{place}]");
+    for (index, offset) in offsets.iter().enumerate() {
+        let path = format!("offsets[{index}]");
         let refused = |error: FieldError| error.into_error(&path);
         let selector = TopicSelector::from_field(offset.topic.as_ref()).map_err(refused)?;
         check_readable(metadata, access, &selector)?;

@@ -10,7 +10,7 @@ use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_raft::coordinator::{ConsumerGroup, Member, Transfer};
 use tidelog_raft::metadata::{MetadataState, Rack};
 
-use super::assignor::{AssignmentInput, Reader, Shared};
+use super::assignor::{AssignablePartition, AssignmentInput, Reader};
 use super::pattern::{Pattern, pattern};
 
 /// Maximum number of partitions moved by one replicated command. With this many, the command stays within its size
@@ -54,34 +54,34 @@ impl Patterns {
     }
 }
 
-/// Plans the next step of a rebalance. `given_up` lists the revoked partitions that their owners have already released.
+/// Plans the next step of a rebalance. `released` lists the revoked partitions that their owners have already released.
 /// `may_read` decides which of the topics that match a member's pattern it gets.
 pub(crate) fn plan(
     group: &ConsumerGroup,
     metadata: &MetadataState,
     patterns: &mut Patterns,
-    given_up: &BTreeSet<LogIdentity>,
+    released: &BTreeSet<LogIdentity>,
     may_read: &dyn Fn(&MemberId, &str) -> bool,
 ) -> Plan {
     // Sort by instance ID first, so that a static member keeps its position when it restarts with a new member ID.
     let mut members: Vec<(&MemberId, &Member)> = group.members().collect();
     members.sort_by_key(|(member_id, member)| (member.instance_id.as_ref(), *member_id));
-    let shares = shares(group, metadata, patterns, &members, may_read);
-    let readers = shares.assign(assignor(group));
+    let input = assignment_input(group, metadata, patterns, &members, may_read);
+    let readers = input.assign(assignor(group));
 
     let mut plan = Plan::default();
     for (member_id, _) in &members {
         plan.reading.insert((*member_id).clone(), BTreeSet::new());
     }
-    for (shared, reader) in shares.partitions.iter().zip(readers) {
-        let partition = shared.identity;
+    for (assignable, reader) in input.partitions.iter().zip(readers) {
+        let partition = assignable.identity;
         let to = reader.map(|reader| members[reader].0);
         let from = group.owner(partition).map(|owner| &owner.member_id);
         if from == to {
             if let Some(reading) = from.and_then(|from| plan.reading.get_mut(from)) {
                 reading.insert(partition);
             }
-        } else if let Some(from) = from.filter(|_| !given_up.contains(&partition)) {
+        } else if let Some(from) = from.filter(|_| !released.contains(&partition)) {
             plan.asked.insert(from.clone());
         } else if plan.transfers.len() < TRANSFERS_MAX {
             plan.transfers.push(Transfer { partition, from: from.cloned(), to: to.cloned() });
@@ -141,7 +141,7 @@ pub fn assignor(group: &ConsumerGroup) -> Assignor {
 }
 
 /// Returns the input of the assignor: the subscriptions of `members`, and the partitions to distribute among them.
-fn shares<'a>(
+fn assignment_input<'a>(
     group: &'a ConsumerGroup,
     metadata: &'a MetadataState,
     patterns: &mut Patterns,
@@ -167,11 +167,11 @@ fn shares<'a>(
         partitions.entry(partition).or_default();
     }
 
-    let places: BTreeMap<&MemberId, usize> =
-        (0..).zip(members).map(|(place, (member_id, _))| (*member_id, place)).collect();
+    let indexes: BTreeMap<&MemberId, usize> =
+        (0..).zip(members).map(|(index, (member_id, _))| (*member_id, index)).collect();
     let partitions = partitions.into_iter().map(|(identity, racks)| {
-        let owner = group.owner(identity).and_then(|owner| places.get(&owner.member_id).copied());
-        Shared { identity, racks, owner }
+        let owner = group.owner(identity).and_then(|owner| indexes.get(&owner.member_id).copied());
+        AssignablePartition { identity, racks, owner }
     });
     AssignmentInput { partitions: partitions.collect(), members: readers }
 }

@@ -236,14 +236,14 @@ impl Sessions {
     }
 
     /// Returns the revoked partitions that their members have released.
-    pub(crate) fn given_up<'a>(
+    pub(crate) fn released<'a>(
         &self,
         group_id: &GroupId,
         owners: impl Iterator<Item = (LogIdentity, &'a MemberId)>,
     ) -> BTreeSet<LogIdentity> {
         let Some(members) = self.groups.get(group_id) else { return BTreeSet::new() };
         let is_free = |(partition, member_id): &(LogIdentity, &MemberId)| {
-            members.get(*member_id).is_some_and(|session| session.has_given_up(*partition))
+            members.get(*member_id).is_some_and(|session| session.has_released(*partition))
         };
         owners.filter(is_free).map(|(partition, _)| partition).collect()
     }
@@ -394,7 +394,7 @@ impl Session {
         Self { reads_nothing: is_successor, ..Self::new(member, now) }
     }
 
-    fn has_given_up(&self, partition: LogIdentity) -> bool {
+    fn has_released(&self, partition: LogIdentity) -> bool {
         if self.reads_nothing {
             return true;
         }

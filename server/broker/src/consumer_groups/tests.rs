@@ -65,19 +65,19 @@ impl Group {
     fn settle(&mut self, stubborn: &[u8]) -> BTreeMap<MemberId, BTreeSet<LogIdentity>> {
         let stubborn: Vec<MemberId> = stubborn.iter().copied().map(member_id).collect();
         let mut patterns = Patterns::default();
-        let mut given_up = BTreeSet::new();
+        let mut released = BTreeSet::new();
         for _ in 0..100 {
             let Some(group) = self.state.snapshot(&GroupId::new("g").unwrap()) else { return BTreeMap::new() };
-            let plan = plan(&group, &self.metadata, &mut patterns, &given_up, &|_, _| true);
+            let plan = plan(&group, &self.metadata, &mut patterns, &released, &|_, _| true);
             let is_given_up = |(partition, member_id): &(LogIdentity, &MemberId)| {
                 !plan.reading[*member_id].contains(partition) && !stubborn.contains(member_id)
             };
             let owners = group.owners().map(|(partition, owner)| (partition, &owner.member_id));
             let now: BTreeSet<LogIdentity> = owners.filter(is_given_up).map(|(partition, _)| partition).collect();
-            if plan.transfers.is_empty() && now == given_up {
+            if plan.transfers.is_empty() && now == released {
                 return plan.reading;
             }
-            given_up = now;
+            released = now;
             self.transfers += plan.transfers.len();
             if !plan.transfers.is_empty() {
                 let Plan { transfers, partition_counts, .. } = plan;

@@ -18,8 +18,8 @@ use tidelog_raft::metadata::{ORDINARY_BATCH_BYTES_MAX, QueuePolicy};
 use tidelog_raft::queues::FailureCause;
 use tokio::time::Instant;
 
+use super::first_seen::FirstSeenTimes;
 use super::record::{QueuedRecord, Terms, millis};
-use super::sightings::Sightings;
 use crate::blocking_pool::BlockingPool;
 use crate::cold::{ColdChunk, ReadFailure};
 use crate::limits::{MESSAGE_BYTES_MAX, ORDINARY_MESSAGE_BYTES_MAX};
@@ -50,7 +50,7 @@ pub(crate) struct RecordReader {
     pub(super) clock: ClusterClock,
     pub(super) queue: GroupId,
     pub(super) policy: Arc<QueuePolicy>,
-    pub(super) sightings: Arc<Mutex<Sightings>>,
+    pub(super) first_seen: Arc<Mutex<FirstSeenTimes>>,
     /// How often the clones of this reader have excluded a value that the filter cannot read. It spaces the warnings.
     pub(super) unreadable_count: Arc<AtomicU64>,
 }
@@ -282,7 +282,8 @@ impl RecordReader {
     }
 
     /// Looks up when a batch was appended. After a clock was ahead, the log repeats that clock's time until it is reached.
-    /// Its first sighting is then the only safe bound, as it is if the batch was deleted or damaged after it was read.
+    /// The time at which it was first seen is then the only safe bound, as it is if the batch was deleted or damaged
+    /// after it was read.
     fn append_time(&self, batch: &RecordBatch) -> AppendTime {
         let header = batch.header();
         let now_ms = self.clock.now_ms();
@@ -295,9 +296,9 @@ impl RecordReader {
             }
             _ => {
                 let high_watermark = *self.hosted.log().high_watermark().borrow();
-                let mut sightings = self.sightings.lock();
-                sightings.note(high_watermark, Instant::now());
-                let latest_ms = now_ms - millis(sightings.age(header.base_offset(), Instant::now()));
+                let mut first_seen = self.first_seen.lock();
+                first_seen.note(high_watermark, Instant::now());
+                let latest_ms = now_ms - millis(first_seen.age(header.base_offset(), Instant::now()));
                 AppendTime { latest_ms, is_known: header.max_timestamp() >= latest_ms - SIMULTANEOUS_MS }
             }
         }

@@ -548,7 +548,7 @@ impl QueueTask {
                 clock: self.node.clock().clone(),
                 queue: self.queue.name.clone(),
                 policy: Arc::clone(&self.policy),
-                sightings: Arc::default(),
+                first_seen: Arc::default(),
                 unreadable_count: Arc::default(),
             },
             last_stable_offset,
@@ -949,8 +949,8 @@ impl QueueTask {
         let now = now(self.node.clock());
         let message = self.answers.begin(stream, holder, settlements.sequence, now.instant);
 
-        for (place, item) in settlements.items.iter().enumerate() {
-            match (unjoined.remove(&place), self.answers.get_mut(message)) {
+        for (index, item) in settlements.items.iter().enumerate() {
+            match (unjoined.remove(&index), self.answers.get_mut(message)) {
                 (Some(error), Some(unanswered)) => refuse_all(unanswered, item, &error),
                 _ => self.settle_item(message, item, now),
             }

@@ -3,7 +3,7 @@
 //! 1. Compare the state with the newest manifest, once.
 //! 2. Upload objects, read them back, and commit their rows.
 //! 3. Publish the manifest.
-//! 4. Delete what that manifest no longer names, unless it is spared for a restore.
+//! 4. Delete what that manifest no longer names, unless it is protected for a restore.
 //! 5. Delete the segments that it names from the brokers, as they are due.
 //!
 //! A deposed leader does no harm. Its entries are rejected, its manifests sort before those of its successor, and it
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::export::Export;
 use super::monitor::RETRY;
-use super::plan::{Plan, Situation};
+use super::plan::{Plan, PlanInput};
 use super::tail::due_local_start;
 use super::uplink::{UPLOADS_MAX, Uplink};
 use crate::clock::after;
@@ -48,11 +48,11 @@ const OBJECTS_PER_ROUND: usize = 8;
 const AHEAD_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// How many footers of objects are downloaded at the same time.
-const LOOKS_AT_ONCE: usize = 8;
+const FOOTERS_AT_ONCE: usize = 8;
 
 /// How often a partition is swept even if nothing has failed, because an upload that timed out can still write its
 /// object.
-const INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How many of the newest manifests a sweep keeps.
 const MANIFESTS_KEPT: usize = 2;
@@ -76,7 +76,7 @@ pub(super) struct Leader<'a> {
     sweep_at: Instant,
     /// The widest protection that has kept objects from deletion since the last sweep began. Once less is protected, a
     /// sweep deletes those objects.
-    spared: Spared,
+    protected: Protected,
     /// The beginning of the grace period whose manifest is known to be in the store.
     saved_grace_ms: Option<i64>,
     /// Whether this broker's metadata is known to be as new as that of the earlier leaders.
@@ -140,7 +140,7 @@ impl Published {
 
 /// The objects that a leader must not delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Spared {
+enum Protected {
     #[default]
     Nothing,
     /// The objects that end at or before this offset, because a restored topic reads them.
@@ -149,7 +149,7 @@ enum Spared {
     All,
 }
 
-impl Spared {
+impl Protected {
     fn covers(self, name: &ObjectName) -> bool {
         self >= Self::UpTo(name.end_offset)
     }
@@ -180,7 +180,7 @@ impl<'a> Leader<'a> {
             published: None,
             compared_under: None,
             sweep_at,
-            spared: Spared::Nothing,
+            protected: Protected::Nothing,
             saved_grace_ms: None,
             has_caught_up: false,
             retry_at: None,
@@ -203,7 +203,7 @@ impl<'a> Leader<'a> {
             || state.is_used() && self.is_manifest_due(&state)
             || (state.is_used() || was_claimed) && self.compared_under != self.claim()
             || is_sweep_due
-            || self.spares_less()
+            || self.protects_less()
             || !self.open.damaged_objects.lock().is_empty()
             || due_local_start(self.node, &self.open).is_some()
     }
@@ -244,7 +244,7 @@ impl<'a> Leader<'a> {
         let released = self.release().await;
         published?;
 
-        if self.sweep_at <= Instant::now() || self.spares_less() {
+        if self.sweep_at <= Instant::now() || self.protects_less() {
             self.sweep().await?;
         }
         uploaded.and(listed).and(released)
@@ -260,7 +260,7 @@ impl<'a> Leader<'a> {
     fn plan(&self) -> Option<Plan> {
         let group = &self.open.group;
         let last_stable_offset = *group.last_stable_offset().borrow();
-        let situation = Situation {
+        let input = PlanInput {
             state: &self.state(),
             settings: &self.open.hosted.settings(),
             segments: &group.reader().segments(),
@@ -268,7 +268,7 @@ impl<'a> Leader<'a> {
             last_stable_offset,
             now_ms: self.node.plane.now_ms(),
         };
-        situation.plan()
+        input.plan()
     }
 
     /// Replicates a change of the partition's list of objects.
@@ -516,7 +516,7 @@ impl Leader<'_> {
         let before = self.published.as_ref().map(|published| published.state.clone());
         let dropped = before.as_ref().map_or_default(|before| self.dropped(before, &manifest.state));
         let has_removed = before.as_ref().is_some_and(|before| before.log_start < manifest.state.log_start);
-        let spared = if has_removed || !dropped.is_empty() { self.spare().await? } else { Spared::Nothing };
+        let protected = if has_removed || !dropped.is_empty() { self.protect().await? } else { Protected::Nothing };
         if let Some(before) = before.filter(|_| has_removed) {
             self.save_for_grace(before, &manifest).await?;
         }
@@ -529,7 +529,7 @@ impl Leader<'_> {
         self.check_own().await?;
         self.note_published(manifest);
 
-        let unused = dropped.iter().filter(|row| !spared.covers(&row.name));
+        let unused = dropped.iter().filter(|row| !protected.covers(&row.name));
         let mut keys: Vec<_> = unused.map(|row| row.key(self.partition())).collect();
         if let Some(sequence) = name.sequence.checked_sub(2) {
             keys.push(Bucket::manifest_key(self.home(), self.partition(), ManifestName { sequence, ..name }));
@@ -574,7 +574,7 @@ impl Leader<'_> {
 /// Protects the objects that the partition no longer names, but that a restore may need or a restored topic reads.
 impl Leader<'_> {
     /// Returns the objects that must not be deleted now, and remembers that for the next sweep.
-    async fn spare(&mut self) -> Result<Spared, RoundError> {
+    async fn protect(&mut self) -> Result<Protected, RoundError> {
         // The previous leader may have applied a shorter retention, whose grace period this broker's metadata still
         // lacks.
         if !self.has_caught_up && self.node.metadata.state().borrow().cluster_version() >= Some(ClusterVersion::FIFTH) {
@@ -583,14 +583,14 @@ impl Leader<'_> {
             self.has_caught_up = true;
         }
 
-        let spared = self.spared_now();
-        self.spared = self.spared.max(spared);
-        Ok(spared)
+        let protected = self.protected_now();
+        self.protected = self.protected.max(protected);
+        Ok(protected)
     }
 
     /// Checks whether the protection of objects that this leader has kept has ended, so that they are due for deletion.
-    fn spares_less(&self) -> bool {
-        self.spared != Spared::Nothing && self.spared_now() < self.spared
+    fn protects_less(&self) -> bool {
+        self.protected != Protected::Nothing && self.protected_now() < self.protected
     }
 
     /// Saves the `published` state for a restore, unless an earlier one of this grace period is saved. `next` is the
@@ -617,17 +617,17 @@ impl Leader<'_> {
         Ok(listed.iter().map(|object| format!("{folder}/{}", object.name)).collect())
     }
 
-    fn spared_now(&self) -> Spared {
+    fn protected_now(&self) -> Protected {
         // A topic is restored within a grace period. So metadata in which the period has ended already has every
         // restored topic.
         if self.grace().is_some() {
-            return Spared::All;
+            return Protected::All;
         }
         let metadata = self.node.metadata.state().borrow().clone();
         let homes = self.owned_homes();
         let origins = metadata.tier().borrowers(&homes).filter_map(|id| metadata.tier().topic(id)?.origin.as_ref());
         let ends = origins.filter_map(|origin| origin.ends.get(self.partition().get() as usize));
-        ends.max().map_or(Spared::Nothing, |end| Spared::UpTo(*end))
+        ends.max().map_or(Protected::Nothing, |end| Protected::UpTo(*end))
     }
 
     fn grace(&self) -> Option<Grace> {
@@ -685,13 +685,13 @@ impl Leader<'_> {
         let mut rows = self.bucket().objects(&listed, self.partition()).await?;
         rows.retain(is_needed);
 
-        let looks = stream::iter(rows).map(|row| async move {
+        let checks = stream::iter(rows).map(|row| async move {
             match self.bucket().footer(&row, self.partition()).await {
                 Err(cause) if cause.is_damage() => Ok(Some((row, cause))),
                 footer => footer.map(|_| None),
             }
         });
-        let found: Vec<_> = looks.buffered(LOOKS_AT_ONCE).boxed().try_collect().await?;
+        let found: Vec<_> = checks.buffered(FOOTERS_AT_ONCE).boxed().try_collect().await?;
         Ok(found.into_iter().flatten().collect())
     }
 
@@ -723,9 +723,9 @@ impl Leader<'_> {
 /// Deletes what failed uploads and earlier leaders have left in the store, and looks for the objects that it must have.
 impl Leader<'_> {
     async fn sweep(&mut self) -> Result<(), RoundError> {
-        self.sweep_at = Instant::now() + INTERVAL;
-        let earlier = std::mem::take(&mut self.spared);
-        let spared = self.spare().await?;
+        self.sweep_at = Instant::now() + SWEEP_INTERVAL;
+        let earlier = std::mem::take(&mut self.protected);
+        let protected = self.protect().await?;
 
         let Some(published) = self.published.as_ref().map(|published| &published.state) else { return Ok(()) };
         let mut named: BTreeSet<ObjectName> = published.unfolded.iter().map(|list| list.name).collect();
@@ -741,10 +741,10 @@ impl Leader<'_> {
             let names: BTreeSet<_> = listed.iter().filter_map(|object| ObjectName::parse(&object.name)).collect();
             missing.extend(objects.iter().filter(|row| row.home == home && !names.contains(&row.name)));
             if owned.contains(&home) {
-                keys.extend(self.garbage(home, published, &named, spared, &names, listed.len()).await?);
+                keys.extend(self.garbage(home, published, &named, protected, &names, listed.len()).await?);
             }
         }
-        if spared != Spared::All && (earlier == Spared::All || !keys.is_empty()) {
+        if protected != Protected::All && (earlier == Protected::All || !keys.is_empty()) {
             keys.extend(self.grace_manifest_keys().await?);
         }
         if self.note_missing(&missing) {
@@ -799,13 +799,13 @@ impl Leader<'_> {
         home: Home,
         published: &TierState,
         named: &BTreeSet<ObjectName>,
-        spared: Spared,
+        protected: Protected,
         listed: &BTreeSet<ObjectName>,
         object_count: usize,
     ) -> Result<Vec<String>, RoundError> {
         let is_own = home == self.home();
         let is_garbage = |name: &ObjectName| {
-            if spared.covers(name) {
+            if protected.covers(name) {
                 return false;
             }
             if is_own && name.recovery >= published.recovery {

@@ -22,7 +22,7 @@ pub(super) struct Plan {
 }
 
 /// The facts about a partition from which an upload is planned.
-pub(super) struct Situation<'a> {
+pub(super) struct PlanInput<'a> {
     pub(super) state: &'a TierState,
     pub(super) settings: &'a TopicSettings,
     pub(super) segments: &'a [SegmentInfo],
@@ -31,7 +31,7 @@ pub(super) struct Situation<'a> {
     pub(super) now_ms: i64,
 }
 
-impl Situation<'_> {
+impl PlanInput<'_> {
     /// Plans the upload of the sealed segments in which everything is committed and decided.
     pub(super) fn plan(&self) -> Option<Plan> {
         let state = self.state;

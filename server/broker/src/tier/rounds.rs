@@ -50,10 +50,10 @@ pub(super) async fn run(node: &Node, lease: &LeaseHolder) {
             node.plane.cold.faults.rounds.lock().remove(&identity);
         }
 
-        let mut next_look = tick(node).boxed();
+        let mut next_check = tick(node).boxed();
         loop {
             let leader: Leader<'_> = tokio::select! {
-                () = &mut next_look => break,
+                () = &mut next_check => break,
                 Some(leader) = rounds.next() => leader,
             };
             busy.remove(&leader.open.group.identity());

@@ -176,7 +176,7 @@ async fn check_topics(changes: &Changes, put: MirrorChange) -> Result<Vec<TopicN
         return Err(invalid(format!("topic {topic} cannot be copied: {reason}{also}")));
     }
 
-    if let Some(topic) = offer.new_topics.iter().find(|topic| offer.layout.places(topic).is_ok()) {
+    if let Some(topic) = offer.new_topics.iter().find(|topic| offer.layout.partitions(topic).is_ok()) {
         let tried = async {
             let mut configs = source.configs(std::slice::from_ref(topic), &mut Differences::default()).await?;
             let configs = configs.remove(topic.as_str());

@@ -162,21 +162,23 @@ fn obstacles(
         .iter()
         .filter(|it| !matches!(it.state(), MirrorState::Promoting | MirrorState::Promoted | MirrorState::Orphaned))
     {
-        let place = format!("{}/{}", it.topic, it.partition);
+        let partition = format!("{}/{}", it.topic, it.partition);
         fresh_ms = fresh_ms.min(it.quiet_ms);
         match &it.problem {
             Some(problem) if it.state() == MirrorState::Stopped && !may_recover => {
-                return Err(invalid(format!("{place}: {problem}")));
+                return Err(invalid(format!("{partition}: {problem}")));
             }
-            Some(problem) => obstacles.push(format!("{place}: {problem}")),
+            Some(problem) => obstacles.push(format!("{partition}: {problem}")),
             None if it.end_offset.is_none() => obstacles.push(unfinished(it)),
-            None if it.has_open_transaction => obstacles.push(format!("{place} has an open transaction at the source")),
+            None if it.has_open_transaction => {
+                obstacles.push(format!("{partition} has an open transaction at the source"));
+            }
             None if it.end_offset != it.source_end_offset => {
-                obstacles.push(format!("{place} is not copied to its end"));
+                obstacles.push(format!("{partition} is not copied to its end"));
             }
             None if it.quiet_ms < quiet_min_ms => {
                 obstacles
-                    .push(format!("{place} has not been idle at the source for {} s", quiet_min_ms.div_ceil(1000)));
+                    .push(format!("{partition} has not been idle at the source for {} s", quiet_min_ms.div_ceil(1000)));
             }
             None => is_settling |= it.state() != MirrorState::CaughtUp || it.behind_ms >= Some(request.waited_ms),
         }

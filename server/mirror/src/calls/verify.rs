@@ -87,18 +87,18 @@ pub(super) async fn verify_mirror(
         let page = page(node, source, copy, &target, &request).await;
         return page.map_err(|error| {
             let message = format!("{topic}/{partition}: {error}");
-            if error.is_retriable() { passing(message) } else { invalid(message) }
+            if error.is_retriable() { retriable(message) } else { invalid(message) }
         });
     }
 
     // Forward the call to the partition's leader. `only_local` keeps it from being forwarded twice.
     let leader = node.leadership(log).and_then(|leadership| leadership.leader).filter(|_| !request.only_local);
-    let leader = leader.ok_or_else(|| passing(format!("{topic}/{partition} has no leader here")))?;
+    let leader = leader.ok_or_else(|| retriable(format!("{topic}/{partition} has no leader here")))?;
     let request = v1::VerifyMirrorRequest { only_local: true, ..request };
     match async { status::client(node, leader).await?.verify_mirror(request).await }.await {
         Ok(answer) => Ok(answer.into_inner()),
         Err(status) if status.code() == Code::InvalidArgument => Err(invalid(status.message())),
-        Err(status) => Err(passing(status.message().to_owned())),
+        Err(status) => Err(retriable(status.message().to_owned())),
     }
 }
 
@@ -123,11 +123,11 @@ async fn page(
     if let Some(error) = layout.check_topic(&topic.name, mirrored.source_id).err().filter(SourceError::is_topic_gone) {
         return Ok(v1::VerifyMirrorResponse { difference: Some(error.to_string()), ..page });
     }
-    let place = layout.place(&topic.name, PartitionId::new(request.partition))?;
+    let source_partition = layout.partition(&topic.name, PartitionId::new(request.partition))?;
     let end = offsets.end.min(Offset::new(request.to_offset));
-    let source_end = source.bound(&place, Bound::End).await?;
+    let source_end = source.bound(&source_partition, Bound::End).await?;
     let mut position =
-        source.bound(&place, Bound::Start).await?.max(offsets.start).max(Offset::new(request.from_offset));
+        source.bound(&source_partition, Bound::Start).await?.max(offsets.start).max(Offset::new(request.from_offset));
 
     let began = Instant::now();
     while position < end && page.difference.is_none() {
@@ -140,7 +140,8 @@ async fn page(
             break;
         }
 
-        let mut fetched = source.fetch(&place.address, &[(&place, position)], PARTITION_BYTES, 2000).await?;
+        let mut fetched =
+            source.fetch(&source_partition.address, &[(&source_partition, position)], PARTITION_BYTES, 2000).await?;
         sleep(fetched.throttle.min(PAGE_TIME)).await;
         let Some(answer) = fetched.partitions.pop().flatten() else { continue };
         check("read", answer.error_code)?;
@@ -186,6 +187,6 @@ fn first_undecodable(batches: &[RecordBatch], limits: DecodeLimits) -> Option<St
 }
 
 /// Returns an error that the client retries.
-fn passing(message: String) -> v1::Error {
+fn retriable(message: String) -> v1::Error {
     v1::Error::new(ErrorCode::LeaderNotAvailable, message)
 }

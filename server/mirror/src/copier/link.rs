@@ -93,7 +93,7 @@ impl Link {
             .partitions
             .iter()
             .enumerate()
-            .filter_map(|(number, it)| Some((number, (&it.assignment.place, it.position()?))));
+            .filter_map(|(number, it)| Some((number, (&it.assignment.source_partition, it.position()?))));
         let (numbers, positions): (Vec<_>, Vec<_>) = ready.take(PARTITIONS_MAX).unzip();
         if numbers.is_empty() {
             return began + LINGER;

@@ -19,11 +19,11 @@ use super::error::{CopyError, Recovery};
 use super::writer::{Write, Writer};
 use crate::batches::{Committed, Uncopyable};
 use crate::compare::{self, CompareError};
-use crate::progress::Sighting;
+use crate::progress::SourceEnds;
 use crate::run::Run;
 use crate::source::Source;
 use crate::source::error::{OFFSET_OUT_OF_RANGE, SourceError, check};
-use crate::source::layout::Place;
+use crate::source::layout::SourcePartition;
 use crate::source::records::{Bound, offset};
 
 /// The pause after a failure.
@@ -44,7 +44,7 @@ const SEARCH_READS_MAX: usize = 64;
 pub(super) struct Assignment {
     pub(super) log: LogIdentity,
     pub(super) target: Target,
-    pub(super) place: Place,
+    pub(super) source_partition: SourcePartition,
     /// The source's log start offset when the partition was added.
     pub(super) first_offset: Offset,
     /// How long the source keeps tombstones; `None` unless the topic is compacted.
@@ -85,7 +85,7 @@ struct Session {
 /// Why a session ends.
 enum End {
     /// The connection or the leader epoch is new, so the source may have another log. The next session checks that.
-    Doubt,
+    SourceChanged,
     Failed(CopyError),
     /// The copy cannot continue at this offset without an operator. The metadata stores that, so it outlasts this
     /// leader.
@@ -116,7 +116,7 @@ impl From<Uncopyable> for End {
 impl Partition {
     pub(super) fn new(run: &Arc<Run>, assignment: Assignment) -> Self {
         Self {
-            source_epoch: u32::try_from(assignment.place.leader_epoch).unwrap_or(0),
+            source_epoch: u32::try_from(assignment.source_partition.leader_epoch).unwrap_or(0),
             assignment,
             is_behind: true,
             served_at: None,
@@ -177,7 +177,7 @@ impl Partition {
         let is_first = session.connection.is_none();
 
         let outcome = if *session.connection.get_or_insert(connection) != connection {
-            Err(End::Doubt)
+            Err(End::SourceChanged)
         } else if answer.error_code == OFFSET_OUT_OF_RANGE {
             self.relocate(&mut session, source).await
         } else {
@@ -187,10 +187,10 @@ impl Partition {
 
         match outcome {
             Ok(()) => self.session = Some(session),
-            Err(End::Doubt) => {}
+            Err(End::SourceChanged) => {}
             Err(End::Failed(error)) => self.fail(&error),
             Err(End::Stopped(cause, offset)) => {
-                let Place { topic, partition, .. } = &self.assignment.place;
+                let SourcePartition { topic, partition, .. } = &self.assignment.source_partition;
                 tracing::warn!(mirror = %self.run.changes.name, %topic, partition, ?cause, %offset, "copy stopped");
                 if let Err(error) = self.set_stop(Some(Stop { cause, offset, is_accepted: false })).await {
                     self.fail(&CopyError::StopNotStored { offset, error });
@@ -247,8 +247,8 @@ impl Partition {
     /// Handles a position that is outside the source's log. Moves it to the log's start if the copy may skip the
     /// records before that; otherwise ends the session.
     async fn relocate(&mut self, session: &mut Session, source: &mut Source) -> Result<(), End> {
-        let Assignment { place, first_offset, accepts_loss, .. } = &self.assignment;
-        let start = source.bound(place, Bound::Start).await?;
+        let Assignment { source_partition, first_offset, accepts_loss, .. } = &self.assignment;
+        let start = source.bound(source_partition, Bound::Start).await?;
         let needed = session.end.max(*first_offset);
         if start > needed && !accepts_loss && !self.assignment.is_transient {
             return Err(End::Stopped(StopCause::RecordsDeleted, needed));
@@ -258,7 +258,7 @@ impl Partition {
             return Ok(());
         }
 
-        let end = source.bound(place, Bound::End).await?;
+        let end = source.bound(source_partition, Bound::End).await?;
         if end < needed && self.short_since.get_or_insert_with(Instant::now).elapsed() >= SHORT_MAX {
             return Err(End::Stopped(StopCause::Diverged, end));
         }
@@ -269,7 +269,7 @@ impl Partition {
     /// layout.
     fn shorter(&self, source_end: Offset, end: Offset) -> End {
         self.run.layout_is_outdated.notify_one();
-        self.run.progress.partition(self.assignment.log, |progress| progress.is_in_doubt = true);
+        self.run.progress.partition(self.assignment.log, |progress| progress.may_have_diverged = true);
         End::Failed(CopyError::SourceShorter { source_end, end })
     }
 
@@ -284,16 +284,17 @@ impl Partition {
     ) -> Result<(), End> {
         check("read", answer.error_code).inspect_err(|_| self.run.layout_is_outdated.notify_one())?;
         let Some(end) = offset(answer.high_watermark) else { return Ok(()) };
-        let sighting = Sighting { at: asked_at, stable_end: offset(answer.last_stable_offset).unwrap_or(end), end };
+        let source_ends =
+            SourceEnds { at: asked_at, stable_end: offset(answer.last_stable_offset).unwrap_or(end), end };
 
         let mut found = Committed::read(answer, session.position)?;
         if found.leader_epoch > self.source_epoch {
             self.source_epoch = found.leader_epoch;
             if !is_first {
-                return Err(End::Doubt);
+                return Err(End::SourceChanged);
             }
         }
-        self.is_behind = found.next_offset < sighting.stable_end;
+        self.is_behind = found.next_offset < source_ends.stable_end;
 
         let Assignment { log, target, tombstones_kept, .. } = &self.assignment;
         if session.position < session.end {
@@ -322,7 +323,7 @@ impl Partition {
 
         let copied = target.offsets().end;
         let level_at = self.run.progress.partition(*log, |progress| {
-            progress.note(sighting, copied);
+            progress.note(source_ends, copied);
             progress.level_at(copied)
         });
         if self.assignment.accepts_loss && level_at >= Some(self.assigned_at) {
@@ -339,7 +340,7 @@ impl Partition {
         source_start: Option<Offset>,
         budget: &InFlightBudget,
     ) -> Result<(), End> {
-        let Assignment { target, first_offset, accepts_loss, place, .. } = &self.assignment;
+        let Assignment { target, first_offset, accepts_loss, source_partition, .. } = &self.assignment;
         let node = self.run.node();
         if found.has_holes && !accepts_loss && session.end > *first_offset && self.may_lack_tombstones() {
             return Err(End::Stopped(StopCause::TombstonesDeleted, session.end));
@@ -365,7 +366,7 @@ impl Partition {
         let lost = session.position.get().saturating_sub(session.end.max(*first_offset).get());
         if lost > 0 {
             node.plane.metrics.removed(Removal::NotMirrored, lost);
-            tracing::warn!(topic = %place.topic, partition = place.partition, lost, resumed_at = %session.position, "deleted offsets passed");
+            tracing::warn!(topic = %source_partition.topic, partition = source_partition.partition, lost, resumed_at = %session.position, "deleted offsets passed");
         }
 
         session.writer.send(Write { batches: Reserved::new(batches, budget).await, source_start }).await;

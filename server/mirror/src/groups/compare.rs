@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::TopicName;
 
-use super::Wanted;
+use super::GroupToCopy;
 use crate::differences::{Difference, Differences, GROUP_ON_BOTH_SIDES, some_of};
 use crate::run::Run;
 use crate::source::layout::Layout;
@@ -14,7 +14,7 @@ use crate::source::layout::Layout;
 const STATE_ENDINGS: [&str; 2] = ["-changelog", "-repartition"];
 
 /// Reports the groups that depend on topics which are not copied, and those that commit in both clusters.
-pub(super) fn differences(run: &Run, groups: &[Wanted], layout: &Layout) -> Differences {
+pub(super) fn differences(run: &Run, groups: &[GroupToCopy], layout: &Layout) -> Differences {
     let state = run.changes.state();
     // Another mirror, or an earlier promotion, may have brought a topic.
     let uncopied =
@@ -52,7 +52,7 @@ fn state_topics<'a>(group: &GroupId, namesakes: &[GroupId], topics: &BTreeSet<&'
 
 /// Reports a group whose offsets are no longer copied, because a client has committed here, and that is further at the
 /// source.
-fn add_split(group: &Wanted, differences: &mut Differences) {
+fn add_split(group: &GroupToCopy, differences: &mut Differences) {
     let Some(stored) = group.coordinator.stored(&group.id) else { return };
     let mut topics = BTreeSet::new();
     for (log, position) in group.positions.iter().filter(|(log, _)| stored.has_own_offset(**log)) {

@@ -27,7 +27,7 @@ use crate::image::{CALL_TIMEOUT, Part, Parts};
 use crate::run::{Run, TopicCopy};
 
 /// How long a call is repeated. A queue that has had no room for the state for this long will not get any.
-const PATIENCE: Duration = Duration::from_secs(15);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The import into one partition of a queue.
 struct PartitionImport<'a> {
@@ -152,14 +152,14 @@ impl PartitionImport<'_> {
             let failure = match node.leadership(self.log).and_then(|leadership| leadership.leader) {
                 None => ImportError::NoLeader,
                 Some(leader) => {
-                    match timeout(PATIENCE, self.client.call(&permit, leader, method(), request.clone())).await {
+                    match timeout(RETRY_TIMEOUT, self.client.call(&permit, leader, method(), request.clone())).await {
                         Ok(Ok(_)) => return Ok(()),
                         Ok(Err(error)) => error.into(),
                         Err(_) => ImportError::NoAnswer,
                     }
                 }
             };
-            if began.elapsed() >= PATIENCE {
+            if began.elapsed() >= RETRY_TIMEOUT {
                 return Err(failure);
             }
             sleep(RETRY).await;

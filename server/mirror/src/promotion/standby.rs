@@ -85,7 +85,7 @@ impl ClusterConfigs {
 }
 
 /// Returns the users that keep their logins, so that a promotion locks out none of the people who run the standby.
-pub(crate) fn spared_users(definition: &MirrorDefinition, promoter: Option<&Name>) -> BTreeSet<Name> {
+pub(crate) fn kept_users(definition: &MirrorDefinition, promoter: Option<&Name>) -> BTreeSet<Name> {
     let owner = definition.owner.as_ref().map(|owner| &owner.user);
     [&admin()].into_iter().chain(owner).chain(promoter).cloned().collect()
 }
@@ -176,10 +176,10 @@ fn login_changes(mirror: &Changes, source: &Security) -> Result<Vec<MirrorChange
         mirror.authorize(Operation::Alter, Resource::Security)?;
     }
 
-    let spared = spared_users(&mirror.definition, promoter);
+    let kept = kept_users(&mirror.definition, promoter);
     let own = state.security();
-    let withdrawn = own.surplus(source, &spared).parts().into_iter().map(|part| MirrorChange::WithdrawLogins { part });
-    let copied = own.lacking(source, &spared).parts().into_iter().map(|part| MirrorChange::CopyLogins { part });
+    let withdrawn = own.surplus(source, &kept).parts().into_iter().map(|part| MirrorChange::WithdrawLogins { part });
+    let copied = own.lacking(source, &kept).parts().into_iter().map(|part| MirrorChange::CopyLogins { part });
     let changes: Vec<_> = withdrawn.chain(copied).collect();
 
     for change in &changes {

@@ -19,7 +19,7 @@ pub(crate) struct Layout {
 
 /// A partition of the source, and its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct SourcePartition {
     pub(crate) topic: TopicName,
     pub(crate) topic_id: TopicId,
     pub(crate) partition: i32,
@@ -61,13 +61,13 @@ impl Layout {
     }
 
     /// Returns a partition with its leader. Fails if it has none.
-    pub(crate) fn place(&self, name: &TopicName, partition: PartitionId) -> Result<Place, SourceError> {
+    pub(crate) fn partition(&self, name: &TopicName, partition: PartitionId) -> Result<SourcePartition, SourceError> {
         let no_leader = SourceError::Refused { action: "find the leader", code: 5 };
         let number = partition.get().cast_signed();
         let found =
             self.topic(name)?.partitions.get(partition.get() as usize).filter(|it| it.partition_index == number);
         let (found, address) = found.and_then(|it| Some((it, self.brokers.get(&it.leader_id)?))).ok_or(no_leader)?;
-        Ok(Place {
+        Ok(SourcePartition {
             topic: name.clone(),
             topic_id: self.topic_id(name)?,
             partition: number,
@@ -77,9 +77,9 @@ impl Layout {
     }
 
     /// Lists the partitions of a topic.
-    pub(crate) fn places(&self, name: &TopicName) -> Result<Vec<Place>, SourceError> {
+    pub(crate) fn partitions(&self, name: &TopicName) -> Result<Vec<SourcePartition>, SourceError> {
         self.topic(name)?;
-        (0..self.partition_count(name)).map(|number| self.place(name, PartitionId::new(number))).collect()
+        (0..self.partition_count(name)).map(|number| self.partition(name, PartitionId::new(number))).collect()
     }
 
     fn topic(&self, name: &TopicName) -> Result<&metadata::MetadataResponseTopic, SourceError> {

@@ -33,7 +33,7 @@ const QUEUES_AT_ONCE: usize = 8;
 
 /// What a mirror copies of queues, beside their definitions and first unsettled offsets.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Extent<'a> {
+pub(crate) struct QueueScope<'a> {
     /// Whether this cluster has an image for the delivery state.
     pub(crate) has_image: bool,
     /// The users that a promotion imports, and that can therefore remain owners.
@@ -123,7 +123,7 @@ impl Native {
     pub(crate) async fn read(
         &self,
         queues: &[&QueueListing],
-        extent: Extent<'_>,
+        scope: QueueScope<'_>,
         differences: &mut Differences,
     ) -> Result<Vec<Result<SourceQueue, NativeError>>, NativeError> {
         if queues.is_empty() {
@@ -139,7 +139,7 @@ impl Native {
         let mut reads = Vec::new();
         for queue in queues {
             let name = &queue.name;
-            reads.push(self.read_one(queue, described.get(name), owners.get(name), scheduled.contains(name), extent));
+            reads.push(self.read_one(queue, described.get(name), owners.get(name), scheduled.contains(name), scope));
         }
         let mut all: Vec<_> = stream::iter(reads).buffered(QUEUES_AT_ONCE).collect().boxed().await;
 
@@ -151,7 +151,7 @@ impl Native {
             if settled > 0 {
                 let message =
                     format!("up to {settled} settled jobs will run again, because an earlier one is unsettled");
-                let remedy = match extent.has_image {
+                let remedy = match scope.has_image {
                     true => "its state is too large to copy; let the workers finish the earlier jobs at the source",
                     false => "to copy the whole state of queues, run: tidelog cluster upgrade",
                 };
@@ -168,14 +168,14 @@ impl Native {
         described: Option<&QueueDescription>,
         owner: Option<&QueueOwner>,
         has_schedules: bool,
-        extent: Extent<'_>,
+        scope: QueueScope<'_>,
     ) -> Result<SourceQueue, NativeError> {
         let described = described.ok_or(NativeError::NoLeader)?;
         let queue = self.0.listed_queue(listing.clone())?;
         let schedules = if has_schedules { queue.schedules().await? } else { Vec::new() };
         let set = listing.configs.iter().filter(|(_, (_, is_default))| !is_default);
-        let delivery = delivery(&queue, described, extent).await?;
-        let bytes = Some(delivery.to_bytes()).filter(|bytes: &Bytes| extent.has_image && bytes.len() <= PART_BYTES_MAX);
+        let delivery = delivery(&queue, described, scope).await?;
+        let bytes = Some(delivery.to_bytes()).filter(|bytes: &Bytes| scope.has_image && bytes.len() <= PART_BYTES_MAX);
         Ok(SourceQueue {
             name: GroupId::new(listing.name.as_str())?,
             topic: TopicName::new(listing.topic.as_str())?,
@@ -184,18 +184,18 @@ impl Native {
                 .map(|(key, (value, _))| ConfigChange { key: key.clone(), value: Some(value.clone()) })
                 .collect(),
             has_members: !described.members.is_empty(),
-            owner: extent.owner(owner.map(|it| it.user.clone()), owner.is_some_and(|it| it.suspension.is_some()))?,
+            owner: scope.owner(owner.map(|it| it.user.clone()), owner.is_some_and(|it| it.suspension.is_some()))?,
             starts: delivery.partitions.iter().map(PartitionDelivery::first_unsettled).collect(),
             delivery: bytes,
             schedules: schedules
                 .into_iter()
-                .filter_map(|listed| schedule(listed, extent).transpose())
+                .filter_map(|listed| schedule(listed, scope).transpose())
                 .collect::<Result<_, _>>()?,
         })
     }
 }
 
-impl Extent<'_> {
+impl QueueScope<'_> {
     /// Decides who owns the copy of a queue or a schedule.
     fn owner(self, user: Option<String>, is_suspended: bool) -> Result<SourceOwner, NativeError> {
         Ok(match user.map(Name::new) {
@@ -207,10 +207,10 @@ impl Extent<'_> {
 }
 
 /// Reads the delivery state of a queue. Only a partition with unsettled jobs needs a call.
-async fn delivery(queue: &Queue, described: &QueueDescription, extent: Extent<'_>) -> Result<Delivery, NativeError> {
+async fn delivery(queue: &Queue, described: &QueueDescription, scope: QueueScope<'_>) -> Result<Delivery, NativeError> {
     let mut partitions = Vec::new();
     for it in &described.partitions {
-        partitions.push(if extent.has_image && it.first_unsettled_offset < it.end_offset {
+        partitions.push(if scope.has_image && it.first_unsettled_offset < it.end_offset {
             PartitionDelivery::of(&queue.export_state(it.partition).await?)
         } else {
             PartitionDelivery::starting_at(it.first_unsettled_offset)
@@ -229,7 +229,7 @@ fn settled_out_of_order(queue: &QueueDescription) -> u64 {
 }
 
 /// Converts a schedule; `None` if it has no further tick.
-fn schedule(listed: ScheduleListing, extent: Extent<'_>) -> Result<Option<SourceSchedule>, NativeError> {
+fn schedule(listed: ScheduleListing, scope: QueueScope<'_>) -> Result<Option<SourceSchedule>, NativeError> {
     let ScheduleListing { schedule: it, has_task, next_ms, last_ms, owner, suspension, .. } = listed;
     if !has_task {
         return Err(NativeError::HiddenTask { schedule: it.name });
@@ -237,6 +237,6 @@ fn schedule(listed: ScheduleListing, extent: Extent<'_>) -> Result<Option<Source
     let headers = it.headers.into_iter().map(|(key, value)| v1::RecordHeader { key, value }).collect();
     let task = Some(v1::Record { key: it.key, value: it.value, headers, ..v1::Record::default() });
     let schedule = v1::Schedule { name: it.name, cron: it.cron, time_zone: it.time_zone, task };
-    let owner = extent.owner(owner, suspension.is_some())?;
+    let owner = scope.owner(owner, suspension.is_some())?;
     Ok(next_ms.map(|next_ms| SourceSchedule { schedule, after_ms: next_ms.saturating_sub(1), last_ms, owner }))
 }

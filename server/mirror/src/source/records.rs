@@ -7,7 +7,7 @@ use tidelog_kafka::codec::{fetch, list_offsets};
 use tidelog_proto::ids::Offset;
 
 use super::error::{SourceError, check};
-use super::layout::Place;
+use super::layout::SourcePartition;
 use super::{ITEMS_MAX, Source};
 
 const READ_COMMITTED: i8 = 1;
@@ -41,13 +41,13 @@ impl Source {
     pub(crate) async fn fetch(
         &mut self,
         address: &str,
-        positions: &[(&Place, Offset)],
+        positions: &[(&SourcePartition, Offset)],
         max_bytes: i32,
         max_wait_ms: i32,
     ) -> Result<Fetched, SourceError> {
-        let asked = |(place, position): &(&Place, Offset)| fetch::FetchPartition {
-            partition: place.partition,
-            current_leader_epoch: place.leader_epoch,
+        let asked = |(wanted, position): &(&SourcePartition, Offset)| fetch::FetchPartition {
+            partition: wanted.partition,
+            current_leader_epoch: wanted.leader_epoch,
             fetch_offset: position.get().cast_signed(),
             partition_max_bytes: PARTITION_BYTES,
             ..Default::default()
@@ -79,26 +79,30 @@ impl Source {
         Ok(Fetched {
             partitions: positions
                 .iter()
-                .map(|(place, _)| answers.remove(&(place.topic_id.get(), place.partition)))
+                .map(|(wanted, _)| answers.remove(&(wanted.topic_id.get(), wanted.partition)))
                 .collect(),
             throttle: Duration::from_millis(response.throttle_time_ms.clamp(0, 60_000).unsigned_abs().into()),
         })
     }
 
     /// Returns the start or the end of each partition, in their order. All must belong to one topic.
-    pub(crate) async fn bounds(&mut self, places: &[Place], bound: Bound) -> Result<Vec<Offset>, SourceError> {
+    pub(crate) async fn bounds(
+        &mut self,
+        partitions: &[SourcePartition],
+        bound: Bound,
+    ) -> Result<Vec<Offset>, SourceError> {
         let action = "list offsets";
-        let mut by_leader = BTreeMap::<&str, Vec<&Place>>::new();
-        for place in places {
-            by_leader.entry(&place.address).or_default().push(place);
+        let mut by_leader = BTreeMap::<&str, Vec<&SourcePartition>>::new();
+        for wanted in partitions {
+            by_leader.entry(&wanted.address).or_default().push(wanted);
         }
 
         let mut found = BTreeMap::new();
         for (address, led) in by_leader {
             for led in led.chunks(ITEMS_MAX) {
-                let partitions = led.iter().map(|place| list_offsets::ListOffsetsPartition {
-                    partition_index: place.partition,
-                    current_leader_epoch: place.leader_epoch,
+                let partitions = led.iter().map(|wanted| list_offsets::ListOffsetsPartition {
+                    partition_index: wanted.partition,
+                    current_leader_epoch: wanted.leader_epoch,
                     timestamp: bound as i64,
                 });
                 let topic =
@@ -110,13 +114,13 @@ impl Source {
                 }
             }
         }
-        places
+        partitions
             .iter()
-            .map(|place| found.remove(&place.partition).ok_or(SourceError::Refused { action, code: 78 }))
+            .map(|wanted| found.remove(&wanted.partition).ok_or(SourceError::Refused { action, code: 78 }))
             .collect()
     }
 
-    pub(crate) async fn bound(&mut self, place: &Place, bound: Bound) -> Result<Offset, SourceError> {
-        Ok(self.bounds(std::slice::from_ref(place), bound).await?[0])
+    pub(crate) async fn bound(&mut self, wanted: &SourcePartition, bound: Bound) -> Result<Offset, SourceError> {
+        Ok(self.bounds(std::slice::from_ref(wanted), bound).await?[0])
     }
 }

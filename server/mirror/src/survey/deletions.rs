@@ -16,7 +16,7 @@ use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{MirrorChange, MirrorPhase, Stop, StopCause};
 
 use super::error::SurveyError;
-use super::held::Held;
+use super::held::HeldStates;
 use super::unlisted::is_deleted;
 use crate::progress::MAY_HAVE_DIVERGED;
 use crate::run::{Run, TopicCopy};
@@ -61,7 +61,7 @@ impl Deletions {
         run: &Run,
         source: &mut Source,
         layout: &Layout,
-        held: &Held,
+        held: &HeldStates,
         problems: &mut Vec<String>,
     ) -> Result<(), SurveyError> {
         let state = run.changes.state();
@@ -82,7 +82,10 @@ impl Deletions {
                 continue;
             }
             let round = *self.waiting.entry(copy.topic.id).or_insert(held.round());
-            if held.has_reached_all(round) && is_deleted(source, copy).await? && !stop_if_in_doubt(run, copy).await? {
+            if held.has_reached_all(round)
+                && is_deleted(source, copy).await?
+                && !stop_if_possibly_diverged(run, copy).await?
+            {
                 run.changes.authorize(Operation::Delete, Resource::Topic(name.as_str()))?;
                 run.changes.propose(MirrorChange::DropTopic { topic_id: copy.topic.id }).await?;
                 tracing::info!(mirror = %run.changes.name, topic = %name, "topic of an AMQP queue deleted");
@@ -98,7 +101,7 @@ fn has_diverged(copy: &TopicCopy<'_>) -> bool {
 
 /// Stops a copy that was longer than the source's topic. That topic is deleted now, so no later fetch can show that the
 /// source had all records. Returns whether the copy is stopped, and so must stay.
-async fn stop_if_in_doubt(run: &Run, copy: TopicCopy<'_>) -> Result<bool, ChangeError> {
+async fn stop_if_possibly_diverged(run: &Run, copy: TopicCopy<'_>) -> Result<bool, ChangeError> {
     let reports = status::gather(run.node(), &run.progress, &run.changes.name, false).await.partitions;
     let mut of_topic = reports.iter().filter(|report| report.topic == copy.topic.name.as_str());
     // A stop that a leader has stored since the round began has no such problem, but counts too.
@@ -106,14 +109,15 @@ async fn stop_if_in_doubt(run: &Run, copy: TopicCopy<'_>) -> Result<bool, Change
     if run.topics_in(&state, MirrorPhase::Copying).iter().any(|it| it.topic.id == copy.topic.id && has_diverged(it)) {
         return Ok(true);
     }
-    let Some(doubted) = of_topic.find(|it| it.problem.as_ref().is_some_and(|text| text.starts_with(MAY_HAVE_DIVERGED)))
+    let Some(diverged) =
+        of_topic.find(|it| it.problem.as_ref().is_some_and(|text| text.starts_with(MAY_HAVE_DIVERGED)))
     else {
         return Ok(false);
     };
 
-    let offset = Offset::new(doubted.end_offset.unwrap_or(0).saturating_sub(1));
+    let offset = Offset::new(diverged.end_offset.unwrap_or(0).saturating_sub(1));
     let stop = Some(Stop { cause: StopCause::Diverged, offset, is_accepted: false });
-    let partition = PartitionId::new(doubted.partition);
+    let partition = PartitionId::new(diverged.partition);
     run.changes.propose(MirrorChange::SetStop { topic_id: copy.topic.id, partition, stop }).await?;
     Ok(true)
 }

@@ -29,7 +29,7 @@ pub(super) struct Reading {
 }
 
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct HeldStates {
     /// The oldest state of each queue that is held back.
     readings: BTreeMap<GroupId, Reading>,
     /// Counts the rounds.
@@ -42,7 +42,7 @@ pub(super) struct Held {
     awaited: Option<(u64, Ends)>,
 }
 
-impl Held {
+impl HeldStates {
     /// Begins a round in which the source has the queues `names`.
     pub(super) fn begin_round<'a>(&mut self, state: &MetadataState, names: impl Iterator<Item = &'a String>) {
         self.readings.retain(|name, _| state.mirrors().resting_queue(name).is_some());
@@ -169,11 +169,11 @@ mod tests {
     }
 
     /// Begins a round in which the source has `q` and `q.dlq`.
-    fn begin_round(held: &mut Held) {
+    fn begin_round(held: &mut HeldStates) {
         held.begin_round(&MetadataState::default(), ["q".to_owned(), "q.dlq".to_owned()].iter());
     }
 
-    fn start_of_letters(held: &mut Held) -> Offset {
+    fn start_of_letters(held: &mut HeldStates) -> Offset {
         let reading = held.reading(queue("q.dlq"), Ends::new());
         held.choose(&MetadataState::default(), reading, &Ends::new()).0.starts[0]
     }
@@ -181,7 +181,7 @@ mod tests {
     /// Regression test: a redriven job was settled both in its queue and as a dead letter, so a failover lost it.
     #[test]
     fn a_dead_letter_is_settled_only_after_the_state_of_its_queue_is_stored() {
-        let mut held = Held::default();
+        let mut held = HeldStates::default();
         begin_round(&mut held);
         held.note_unchanged(&queue("q").name);
 
@@ -197,7 +197,7 @@ mod tests {
     fn a_dead_letter_is_settled_only_after_all_queues_are_copied() {
         let log = LogIdentity { topic_id: TopicId::new([1; 16]), partition: PartitionId::new(0) };
         let ends = |end| Ends::from([(log, Offset::new(end))]);
-        let mut held = Held::default();
+        let mut held = HeldStates::default();
         // The copy stays behind the source, but passes its earlier end.
         for (source_end, copied_end, reached_round) in [(5, 4, 0), (7, 4, 0), (9, 5, 1), (11, 9, 3)] {
             begin_round(&mut held);

@@ -12,16 +12,16 @@ use tidelog_raft::metadata::{MetadataState, MirrorPhase, Queue, Topic};
 use tokio::time::Instant;
 
 use super::error::SurveyError;
-use super::held::{Ends, Held, Reading};
+use super::held::{Ends, HeldStates, Reading};
 use super::{Offer, unlisted};
 use crate::differences::Differences;
-use crate::doubt;
+use crate::divergence;
 use crate::image::{Image, Part};
 use crate::run::Run;
 use crate::source::Source;
 use crate::source::error::SourceError;
 use crate::source::layout::Layout;
-use crate::source::native::{Extent, Native};
+use crate::source::native::{Native, QueueScope};
 use crate::source::records::Bound;
 
 /// The topics that are being copied, by name.
@@ -33,7 +33,7 @@ pub(super) struct Queues {
     pub(super) reading_time: Duration,
     /// The state of each queue that this leader has last stored.
     stored: BTreeMap<GroupId, SourceQueue>,
-    pub(super) held: Held,
+    pub(super) held: HeldStates,
     /// Whether the deletion of a copy waits for the ends of all queues.
     pub(super) has_deletions: bool,
 }
@@ -44,7 +44,7 @@ impl Queues {
             image: Image::new(&run.home),
             reading_time: Duration::ZERO,
             stored: BTreeMap::new(),
-            held: Held::default(),
+            held: HeldStates::default(),
             has_deletions: false,
         }
     }
@@ -56,7 +56,7 @@ impl Queues {
         source: &mut Source,
         native: &Native,
         offer: &Offer,
-        extent: Extent<'_>,
+        scope: QueueScope<'_>,
         problems: &mut Vec<String>,
     ) -> Result<Differences, SurveyError> {
         let state = run.changes.state();
@@ -79,8 +79,8 @@ impl Queues {
         let mut differences = Differences::default();
         let began = Instant::now();
         // Queues of dead letters are read first and stored last; `held` has the reason.
-        let letters = native.read(&of_letters, extent, &mut differences).await?;
-        let mut read = native.read(&of_jobs, extent, &mut differences).await?;
+        let letters = native.read(&of_letters, scope, &mut differences).await?;
+        let mut read = native.read(&of_jobs, scope, &mut differences).await?;
         read.extend(letters);
         self.reading_time = began.elapsed();
 
@@ -136,11 +136,11 @@ impl Queues {
         let resting = run.changes.state();
         let logs: BTreeSet<_> = changed.iter().flat_map(|reading| reading.ends.keys().copied()).collect();
         let copied = mirrors::ends(run.node(), logs).await;
-        let doubtful = doubt::doubtful(run, source, layout, &copied).await;
+        let possibly_diverged = divergence::possibly_diverged(run, source, layout, &copied).await;
 
         for reading in changed {
             let Reading { queue, ends: needed, .. } = &reading;
-            if needed.keys().any(|log| doubtful.contains(log)) {
+            if needed.keys().any(|log| possibly_diverged.contains(log)) {
                 problems.push(format!("queue {} is not copied: the source may lack copied records", queue.name));
                 continue;
             }
@@ -192,7 +192,7 @@ pub(super) fn followed<'a>(run: &'a Run, state: &'a MetadataState, layout: &Layo
 async fn source_ends(source: &mut Source, layout: &Layout, topics: &[&Topic]) -> Result<Ends, SourceError> {
     let mut ends = Ends::new();
     for topic in topics {
-        let theirs = source.bounds(&layout.places(&topic.name)?, Bound::End).await?;
+        let theirs = source.bounds(&layout.partitions(&topic.name)?, Bound::End).await?;
         ends.extend(topic.partitions().map(|(log, _)| log).zip(theirs));
     }
     Ok(ends)

@@ -117,7 +117,7 @@ impl ShareGroups<'_> {
             return Ok(partitions().map(|partition| known.get(&partition).copied().unwrap_or(Offset::ZERO)).collect());
         }
 
-        let ends = self.source.bounds(&self.layout.places(&topic.name)?, Bound::End).await?;
+        let ends = self.source.bounds(&self.layout.partitions(&topic.name)?, Bound::End).await?;
         let state = self.run.changes.state();
         let earlier = state.mirrors().resting_queue(queue).map_or(&[][..], |resting| &resting.starts);
         let start = |(partition, end): (PartitionId, Offset)| {

@@ -17,7 +17,7 @@ use tidelog_raft::metadata::security::{Security, admin};
 use super::deletions::Deletions;
 use crate::differences::{Difference, Differences, STANDBY_DENIED, some_of};
 use crate::image::{Image, PART_BYTES_MAX, Part};
-use crate::promotion::standby::{ClusterConfigs, spared_users};
+use crate::promotion::standby::{ClusterConfigs, kept_users};
 use crate::run::{Run, other_topics};
 use crate::source::Source;
 use crate::source::error::SourceError;
@@ -132,7 +132,7 @@ impl Standby {
             let message = format!("{NO_LOGINS}, because any client of this cluster could read them");
             differences.add_general(Difference::change("logins", message, "run: tidelog cluster require-login"));
         } else {
-            compare_logins(own, &logins, &spared_users(&run.changes.definition, None), differences);
+            compare_logins(own, &logins, &kept_users(&run.changes.definition, None), differences);
         }
         let stored = is_safe.then(|| bytes.clone());
         self.logins = is_safe.then_some((logins, bytes));
@@ -253,7 +253,7 @@ async fn read_configs(run: &Run, native: &Native, differences: &mut Differences)
 }
 
 /// Reports the users and tokens that can log in on only one side after a promotion.
-fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, differences: &mut Differences) {
+fn compare_logins(own: &Security, source: &Security, kept: &BTreeSet<Name>, differences: &mut Differences) {
     let mut differs =
         |message: String, remedy: &str| differences.add_general(Difference::change("logins", message, remedy));
     if source.mode == AccessMode::Login && own.mode != AccessMode::Login {
@@ -265,7 +265,7 @@ fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, di
         return;
     }
 
-    let surplus = own.surplus(source, spared);
+    let surplus = own.surplus(source, kept);
     if !surplus.users.is_empty() {
         let names = some_of(&surplus.users.keys().map(Name::as_str).collect());
         differs(
@@ -276,14 +276,13 @@ fn compare_logins(own: &Security, source: &Security, spared: &BTreeSet<Name>, di
 
     let is_gone =
         |name: &&Name| **name != admin() && own.enabled_user(name).is_some() && source.enabled_user(name).is_none();
-    for owner in spared.iter().filter(is_gone) {
+    for owner in kept.iter().filter(is_gone) {
         let message =
             format!("user {owner} stays, as it owns the mirror, although the source lacks or has disabled it");
         differs(message, "if that user has left, let another admin run: tidelog mirror alter");
     }
 
-    let unknown =
-        source.tokens.iter().filter(|(id, token)| spared.contains(&token.user) && !own.tokens.contains_key(id));
+    let unknown = source.tokens.iter().filter(|(id, token)| kept.contains(&token.user) && !own.tokens.contains_key(id));
     let holders: BTreeSet<_> = unknown.map(|(_, token)| token.user.as_str()).collect();
     if !holders.is_empty() {
         let message =

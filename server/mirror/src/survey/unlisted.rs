@@ -9,7 +9,7 @@ use tidelog_raft::metadata::{MirrorChange, MirrorPhase, Queue};
 use super::Offer;
 use super::error::SurveyError;
 use super::queues::Followed;
-use crate::doubt;
+use crate::divergence;
 use crate::run::{Run, TopicCopy};
 use crate::source::Source;
 use crate::source::error::SourceError;
@@ -59,9 +59,9 @@ pub(super) async fn review(
 
     // A source that has lost records may have lost the queue with them, instead of deleting it.
     let topics: Vec<_> = missing.iter().map(|(topic, _)| *topic).collect();
-    let doubtful = doubt::doubtful_topics(run, source, &offer.layout, &topics).await;
+    let possibly_diverged = divergence::possibly_diverged_topics(run, source, &offer.layout, &topics).await;
     for (topic, (name, forget)) in missing {
-        if doubtful.contains(&topic.id) {
+        if possibly_diverged.contains(&topic.id) {
             problems.push(format!("queue {name} stays: the source lacks it, but may also lack copied records"));
         } else {
             changes.push((name, forget));

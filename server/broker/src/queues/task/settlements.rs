@@ -36,7 +36,7 @@ pub(super) fn producer(item: &v1::Settlement, led: &LedPartition) -> Result<Opti
 
 /// Expands a run of `count` consecutive deliveries into (offset, lock ID) pairs.
 pub(super) fn deliveries(offset: u64, count: u32, lock_id: u64) -> impl Iterator<Item = (u64, u64)> {
-    (0..u64::from(count.max(1))).map(move |place| (offset.saturating_add(place), lock_id.saturating_add(place)))
+    (0..u64::from(count.max(1))).map(move |index| (offset.saturating_add(index), lock_id.saturating_add(index)))
 }
 
 /// Validates and converts the outcome of a settlement. Returns `None` if the member only renews its lock.

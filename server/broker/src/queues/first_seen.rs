@@ -10,19 +10,19 @@ use tokio::time::Instant;
 
 /// The most high watermarks that are kept. Beyond that, every second one is dropped. Its records then seem younger,
 /// which only keeps them longer.
-const SIGHTINGS_MAX: usize = 256;
+const ENTRIES_MAX: usize = 256;
 
 /// High watermarks in ascending order, each with the time at which it was first seen.
 #[derive(Debug, Default)]
-pub(super) struct Sightings(Vec<(Offset, Instant)>);
+pub(super) struct FirstSeenTimes(Vec<(Offset, Instant)>);
 
-impl Sightings {
+impl FirstSeenTimes {
     /// Notes that all records below `high_watermark` exist at `now`.
     pub(super) fn note(&mut self, high_watermark: Offset, now: Instant) {
         if self.0.last().is_some_and(|(last, _)| *last >= high_watermark) {
             return;
         }
-        if self.0.len() == SIGHTINGS_MAX {
+        if self.0.len() == ENTRIES_MAX {
             self.0 = self.0.iter().copied().skip(1).step_by(2).collect();
         }
         self.0.push((high_watermark, now));
@@ -44,17 +44,17 @@ mod tests {
     fn a_backlog_ages_together_and_no_record_seems_older_than_it_is() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut sightings = Sightings::default();
-        sightings.note(Offset::new(100), at(0));
-        sightings.note(Offset::new(100), at(5));
-        assert_eq!([0, 99, 100].map(|offset| sightings.age(Offset::new(offset), at(5)).as_secs()), [5, 5, 0]);
+        let mut first_seen = FirstSeenTimes::default();
+        first_seen.note(Offset::new(100), at(0));
+        first_seen.note(Offset::new(100), at(5));
+        assert_eq!([0, 99, 100].map(|offset| first_seen.age(Offset::new(offset), at(5)).as_secs()), [5, 5, 0]);
 
         for offset in 100..2000 {
-            sightings.note(Offset::new(offset + 1), at(offset));
+            first_seen.note(Offset::new(offset + 1), at(offset));
         }
-        assert!(sightings.0.len() <= SIGHTINGS_MAX);
+        assert!(first_seen.0.len() <= ENTRIES_MAX);
         for offset in 100..2000 {
-            let age = sightings.age(Offset::new(offset), at(2000)).as_secs();
+            let age = first_seen.age(Offset::new(offset), at(2000)).as_secs();
             assert!((1..=2000 - offset).contains(&age), "{offset} {age}");
         }
     }

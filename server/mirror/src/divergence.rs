@@ -31,7 +31,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(300);
 ///
 /// `copied` has the end of each partition to check. Call this after reading from the source: a partition passes only if
 /// the source is at least as long as the copy, and its leader has fetched without a mismatch since the call began.
-pub(crate) async fn doubtful(
+pub(crate) async fn possibly_diverged(
     run: &Run,
     source: &mut Source,
     layout: &Layout,
@@ -39,16 +39,17 @@ pub(crate) async fn doubtful(
 ) -> BTreeSet<LogIdentity> {
     let began = Instant::now();
     let state = run.changes.state();
-    let mut doubtful = shorter_at_source(&state, source, layout, copied).await;
+    let mut possibly_diverged = shorter_at_source(&state, source, layout, copied).await;
 
     let with_records = copied.iter().filter(|(_, end)| **end > Offset::ZERO).map(|(log, _)| *log);
-    let comparable = with_records.filter(|log| !doubtful.contains(log) && !lacks_records(&state, *log)).collect();
-    doubtful.extend(not_compared_since(run, &state, began, comparable).await);
-    doubtful
+    let comparable =
+        with_records.filter(|log| !possibly_diverged.contains(log) && !lacks_records(&state, *log)).collect();
+    possibly_diverged.extend(not_compared_since(run, &state, began, comparable).await);
+    possibly_diverged
 }
 
-/// Returns the topics that have a [`doubtful`] partition, or one without a leader here.
-pub(crate) async fn doubtful_topics(
+/// Returns the topics that have a [`possibly_diverged`] partition, or one without a leader here.
+pub(crate) async fn possibly_diverged_topics(
     run: &Run,
     source: &mut Source,
     layout: &Layout,
@@ -56,8 +57,11 @@ pub(crate) async fn doubtful_topics(
 ) -> BTreeSet<TopicId> {
     let logs: BTreeSet<_> = topics.iter().flat_map(|topic| topic.partitions()).map(|(log, _)| log).collect();
     let copied = mirrors::ends(run.node(), logs.clone()).await;
-    let doubtful = doubtful(run, source, layout, &copied).await;
-    logs.iter().filter(|log| doubtful.contains(log) || !copied.contains_key(log)).map(|log| log.topic_id).collect()
+    let possibly_diverged = possibly_diverged(run, source, layout, &copied).await;
+    logs.iter()
+        .filter(|log| possibly_diverged.contains(log) || !copied.contains_key(log))
+        .map(|log| log.topic_id)
+        .collect()
 }
 
 /// Returns the partitions that are shorter at the source than here, or whose end at the source is unknown.
@@ -71,9 +75,9 @@ async fn shorter_at_source(
     let mut shorter = BTreeSet::new();
     for of_topic in copied.chunk_by(|(one, _), (next, _)| one.topic_id == next.topic_id) {
         let Some(topic) = state.topic(of_topic[0].0.topic_id) else { continue };
-        let (asked, places): (Vec<_>, Vec<_>) =
-            of_topic.iter().filter_map(|it| Some((it, layout.place(&topic.name, it.0.partition).ok()?))).unzip();
-        let theirs = source.bounds(&places, Bound::End).await.unwrap_or_default();
+        let (asked, partitions): (Vec<_>, Vec<_>) =
+            of_topic.iter().filter_map(|it| Some((it, layout.partition(&topic.name, it.0.partition).ok()?))).unzip();
+        let theirs = source.bounds(&partitions, Bound::End).await.unwrap_or_default();
 
         shorter.extend(of_topic.iter().map(|(log, _)| **log));
         for ((log, _), _) in asked.into_iter().zip(theirs).filter(|((_, end), theirs)| theirs >= *end) {
