@@ -62,8 +62,8 @@ pub(super) struct Leader<'a> {
     node: &'a Node,
     lease: &'a LeaseHolder,
     uplink: &'a Uplink,
-    pub(super) open: Arc<OpenPartition>,
-    pub(super) epoch: LeaderEpoch,
+    open: Arc<OpenPartition>,
+    epoch: LeaderEpoch,
     /// The sequence number of the last manifest that this leader has tried to write. It starts above those of this
     /// process's earlier leaders, because a replica can become the leader twice in one epoch.
     sequence: u64,
@@ -185,6 +185,14 @@ impl<'a> Leader<'a> {
             has_caught_up: false,
             retry_at: None,
         }
+    }
+
+    pub(super) const fn replica(&self) -> &Arc<OpenPartition> {
+        &self.open
+    }
+
+    pub(super) const fn epoch(&self) -> LeaderEpoch {
+        self.epoch
     }
 
     /// Checks whether a round would make a request.
@@ -382,7 +390,7 @@ impl<'a> Leader<'a> {
 
     /// Reads the next object of an export into memory, once the uplink has room for it.
     async fn build(&self, mut export: Export) -> Result<Option<(Built<'a>, Export)>, RoundError> {
-        let turn = self.uplink.turns.acquire().await.map_err(|_| ColdError::Stopped)?;
+        let turn = self.uplink.turn().await.map_err(|_| ColdError::Stopped)?;
         let (object, export) = blocking(move || (export.next_object(), export)).await?;
         Ok(object?.map(|object| (Built { object, _turn: turn }, export)))
     }

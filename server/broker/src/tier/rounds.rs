@@ -34,7 +34,7 @@ pub(super) async fn run(node: &Node, lease: &LeaseHolder) {
                 continue;
             }
             let leader =
-                known.remove(&identity).filter(|it| it.epoch == leadership.epoch && Arc::ptr_eq(&it.open, &open));
+                known.remove(&identity).filter(|it| it.epoch() == leadership.epoch && Arc::ptr_eq(it.replica(), &open));
             let leader = leader.unwrap_or_else(|| {
                 node.plane.cold.faults.rounds.lock().remove(&identity);
                 Leader::new(node, lease, &uplink, open, leadership.epoch)
@@ -56,18 +56,18 @@ pub(super) async fn run(node: &Node, lease: &LeaseHolder) {
                 () = &mut next_check => break,
                 Some(leader) = rounds.next() => leader,
             };
-            busy.remove(&leader.open.group.identity());
-            idle.insert(leader.open.group.identity(), leader);
+            busy.remove(&leader.replica().group.identity());
+            idle.insert(leader.replica().group.identity(), leader);
         }
     }
 }
 
 /// Runs rounds until the leader has no work, or has lost its epoch.
 async fn work<'a>(node: &Node, turns: &Semaphore, mut leader: Leader<'a>) -> Leader<'a> {
-    let identity = leader.open.group.identity();
-    let epoch = leader.epoch;
-    let mut leadership = leader.open.group.leadership();
-    let removed = leader.open.hosted.removal();
+    let identity = leader.replica().group.identity();
+    let epoch = leader.epoch();
+    let mut leadership = leader.replica().group.leadership();
+    let removed = leader.replica().hosted.removal();
     let rounds = async {
         while leader.has_work() {
             let _turn = turns.acquire().await;

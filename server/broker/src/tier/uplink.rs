@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 /// How many objects a broker has in memory for their upload.
@@ -13,7 +13,7 @@ pub(super) const UPLOADS_MAX: usize = 4;
 /// The memory and the rate that the uploads of a broker share.
 #[derive(Debug)]
 pub(super) struct Uplink {
-    pub(super) turns: Semaphore,
+    turns: Semaphore,
     rate_bytes: Option<u64>,
     /// When the rate allows the next upload.
     free_at: Mutex<Instant>,
@@ -33,6 +33,11 @@ impl Uplink {
     /// Returns how many leaders have used the uplink before.
     pub(super) fn count_leader(&self) -> u64 {
         self.leader_count.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Waits until one more object may be in memory. Keep the permit for as long as the object.
+    pub(super) async fn turn(&self) -> Result<SemaphorePermit<'_>, AcquireError> {
+        self.turns.acquire().await
     }
 
     /// Reserves the rate for an upload of this size, and returns when the upload may start.
