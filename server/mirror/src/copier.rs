@@ -5,8 +5,8 @@
 //! - `writer`: commits its batches
 //! - `error`: why it fails, and whether a retry can help
 //!
-//! A new leader brings its metadata up to date before it copies. Otherwise it could miss a promotion that an earlier
-//! leader has finished, and append the source's records after those of a producer.
+//! A new leader brings its metadata up to date before it copies. Otherwise it could miss a promotion for which an
+//! earlier leader has ended the copy, and append the source's records after those of a producer.
 
 mod error;
 mod link;

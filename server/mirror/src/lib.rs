@@ -7,7 +7,8 @@
 //! - `copier`: each leader copies the records of its partitions
 //! - `batches`, `compare`: turn a fetch into a dense log, and compare two logs. Pure
 //! - `groups`: each coordinator copies the offsets of its groups
-//! - `divergence`: finds where the source may have lost copied records, so that groups and queues do not follow it there
+//! - `divergence`: finds where the source may have lost copied records, so that groups and queues do not follow it
+//!   there
 //! - `differences`: what the survey and the groups find that a promotion will change
 //! - `report`: stores those differences, so that they outlast a restart
 //! - `image`: the internal topic with what a promotion imports beside the records

@@ -844,7 +844,8 @@ impl QueueTask {
         (self.members.has_room() || self.members.has_waiting_fetch()) && self.rate.allows()
     }
 
-    /// Tells the dispatchers whether a member could receive a record, and lets them expire the records that are due.
+    /// Tells the dispatchers whether a member waits for a record, and lets them expire the records that no member
+    /// waits for.
     fn note_demand(&mut self, now: Now) {
         let is_wanted = self.is_wanted();
         for led in self.led.values_mut() {

@@ -207,8 +207,7 @@ impl Partition {
         let node = self.run.node();
         let end = target.offsets().end;
 
-        // A new leader does not know when the copy was last level with the source. The age of its last batch bounds
-        // that.
+        // A new leader does not know how long the copy has been behind, so it takes the age of the last batch.
         if self.run.progress.partition(self.assignment.log, |progress| progress.first_age.is_none()) {
             let age_ms =
                 target.last_copy_ms(node).await.map(|copied_ms| node.clock().now_ms().saturating_sub(copied_ms));
@@ -222,8 +221,7 @@ impl Partition {
         Ok(Session { end, position, connection: None, writer: Writer::start(&self.run, target.clone(), *first_offset) })
     }
 
-    /// Finds the first offset of the last batch with records. Each read goes twice as far back, because gaps may follow
-    /// it.
+    /// Finds the first offset of the last batch with records. Gaps may follow it, so each read goes twice as far back.
     async fn last_batch(&self, end: Offset) -> Result<Option<Offset>, UnreadableCopy> {
         let target = &self.assignment.target;
         let start = target.offsets().start.max(self.assignment.first_offset);
@@ -315,8 +313,7 @@ impl Partition {
         }
 
         self.short_since = None;
-        // After an empty response, the position may lie within a batch of the source. A gap up to there would overlap
-        // it.
+        // After an empty response, the position may lie within a batch of the source, which a gap must not overlap.
         if found.next_offset > session.position || session.position == session.end || session.position == end {
             self.append(session, found, offset(answer.log_start_offset), budget).await?;
         }
