@@ -190,3 +190,19 @@ fn first_undecodable(batches: &[RecordBatch], limits: DecodeLimits) -> Option<St
 fn retriable(message: String) -> v1::Error {
     v1::Error::new(ErrorCode::LeaderNotAvailable, message)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verification_is_retried_after_a_change_of_leader_but_not_without_a_permission() {
+        const NOT_LEADER: i16 = 6;
+        const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+        let refused = |code| VerifyError::Source(SourceError::Refused { action: "read", code });
+
+        assert!(refused(NOT_LEADER).is_retriable());
+        assert!(!refused(TOPIC_AUTHORIZATION_FAILED).is_retriable());
+        assert!(!VerifyError::Source(SourceError::OtherTopic).is_retriable());
+    }
+}
