@@ -1,22 +1,24 @@
 //! Rehearses an import on a copy of the topology, and so finds what will not work before anything changes.
 
-mod declarations;
 mod hazards;
 mod order;
-mod policies;
-mod skipped;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use prost::Message as _;
 use serde_json::{Value as Json, json};
-use tidelog_raft::metadata::ClusterVersion;
+use tidelog_raft::metadata::{ClusterVersion, MetadataLimit};
 
-use super::fields::Fields;
+use super::fields::{Fields, missing};
 use super::file::File;
-use super::objects::read_virtual_host;
+use super::objects::{Binding, json_of, read_declaration, read_policy, read_selector, read_virtual_host};
 use super::request::Request;
-use crate::topology::entry::{Entry, Id, Kind, Limit, key_of};
+use crate::topology::arguments::Options;
+use crate::topology::entry::{Declared, Entry, Id, Kind, Limit, key_of, new_id};
+use crate::topology::policy::Policy;
+use crate::topology::policy::settings::is_tuning;
+use crate::topology::routing::check_binding;
 use crate::topology::{Topology, names};
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -26,6 +28,9 @@ const DESCRIPTIONS: [&str; 5] = ["description", "tags", "tracing", "properties_k
 /// The global parameters that every installation has.
 const USUAL_PARAMETERS: [&str; 4] =
     ["cluster_name", "cluster_tags", "internal_cluster_id", "imported_definition_hash_value"];
+
+/// Leaves room in the frame for the path of the call.
+const BODY_BYTES_MAX: usize = Request::FRAME_MAX - 1024;
 
 /// What a cluster has beside its AMQP topology.
 #[derive(Debug, Default)]
@@ -185,6 +190,297 @@ impl Planner<'_> {
         self.add(host.named_id(), &host, Request::put(&host))
     }
 
+    fn exchange(&mut self, fields: &mut Fields) -> Result<()> {
+        let exchange = read_declaration(Entry { durable: true, ..self.named(Kind::Exchange, fields)? }, fields)?;
+        if exchange.name.is_empty() || names::built_in(&exchange.name).is_some() || self.exists(&exchange)? {
+            self.plan.unchanged += 1;
+        } else if exchange.name.starts_with("amq.rabbitmq.") {
+            self.note(format!("{exchange} belongs to RabbitMQ, and is left out"));
+        } else {
+            self.check_new(&exchange)?;
+            self.add(new_id(), &exchange, Request::put(&exchange))?;
+        }
+        Ok(())
+    }
+
+    fn queue(&mut self, fields: &mut Fields) -> Result<()> {
+        let mut queue = read_declaration(Entry { durable: true, ..self.named(Kind::Queue, fields)? }, fields)?;
+        if queue.name.starts_with(names::GENERATED) {
+            self.note(format!("the temporary {queue} is left out, with its bindings"));
+            return Ok(());
+        }
+        let native =
+            self.current(&queue).map_or_else(|| self.with_copied_name(&queue).native(), |it| it.native.clone());
+        if self.native.resting_queues.contains(native.as_str()) && self.plan.obstacles.is_empty() {
+            self.plan.obstacles.push(format!("{queue} rests until its mirror is promoted; import the file afterwards"));
+        }
+        // An interrupted declaration may have created the topic already.
+        queue.creates_topic = self.current(&queue).is_some_and(|it| it.creates_topic);
+        if self.exists(&queue)? {
+            let is_changed = self.entrust(&queue, 1)?;
+            self.plan.unchanged += u64::from(!is_changed);
+            return Ok(());
+        }
+        self.check_new(&queue)?;
+        let options = Options::of(&queue)?;
+        if let Some(feature) = options.new_feature(queue.exclusive) {
+            self.check_upgraded(feature)?;
+        }
+        self.choose_storage(&mut queue, &options)?;
+        self.topology.choose_type(&mut queue);
+        let id = new_id();
+        self.add(id, &queue, Request::put(&queue))?;
+        let (mark, created) = Kind::Created.on(id);
+        self.assume(mark, created.as_ref());
+        self.entrust(&queue, 0).map(drop)
+    }
+
+    /// Puts a restored queue under policies, by a step that counts as `count` queues. Returns whether it has.
+    fn entrust(&mut self, wanted: &Entry, count: u64) -> Result<bool> {
+        let Some(queue) = self.current(wanted).filter(|it| !it.takes_policies()) else { return Ok(false) };
+        if !self.native.is_restored {
+            let native = &queue.native;
+            self.note(format!(
+                "{queue} uses the existing topic or queue {native}, so no policy applies to it without --restored"
+            ));
+            return Ok(false);
+        }
+        self.check_upgraded("a policy")?;
+        self.last_steps.push(self.step(Kind::Queue, count, Request::entrust(&queue)));
+        let (mark, governed) = Kind::Governed.on(queue.id);
+        self.assume(mark, governed.as_ref());
+        Ok(true)
+    }
+
+    fn binding(&mut self, fields: &mut Fields) -> Result<()> {
+        let selector = read_selector(fields)?;
+        let binding = Binding::read(self.host_of(fields)?, &selector, fields)?;
+        let is_implied = binding.source.is_empty() && binding.key == binding.destination;
+        if is_implied || binding.destination.starts_with(names::GENERATED) {
+            return Ok(());
+        }
+        let kind = if binding.is_to_exchange { Kind::Exchange } else { Kind::Queue };
+        let source = self.end(Kind::Exchange.named(&binding.virtual_host, &binding.source))?;
+        let target = self.end(kind.named(&binding.virtual_host, &binding.destination))?;
+        let entry = Entry { source: source.id, target: target.id, ..selector };
+        check_binding(&source, &entry)?;
+        if self.topology.get(entry.binding_id()).is_some() {
+            self.plan.unchanged += 1;
+            return Ok(());
+        }
+        self.add(entry.binding_id(), &entry, Request::bind_exactly(&binding, &entry))
+    }
+
+    /// Takes the places of native queues.
+    fn reserve(&mut self, mut queues: Vec<String>) -> Result<()> {
+        queues.retain(|name| !self.native.queues.contains(name) && !self.new_queues.contains(name));
+        let limit = MetadataLimit::Queues;
+        let count = self.native.queues.len() + self.new_queues.len() + queues.len();
+        if count as u64 > limit.allowed_in(ClusterVersion::THIRD) {
+            self.check_upgraded(&format!("a total of {count} queues"))?;
+        }
+        ensure!(
+            limit.check(count).is_ok(),
+            PreconditionFailed,
+            "the cluster would exceed its limit of {} queues; one with a dead-letter exchange counts twice",
+            limit.allowed()
+        );
+        self.new_queues.extend(queues);
+        Ok(())
+    }
+
+    fn current(&self, wanted: &Entry) -> Option<Arc<Declared>> {
+        self.topology.named(wanted.kind(), &wanted.virtual_host, &wanted.name).cloned()
+    }
+
+    /// Checks whether a declaration changes nothing, and fails if it conflicts with an earlier one.
+    fn exists(&mut self, wanted: &Entry) -> Result<bool> {
+        let Some(current) = self.current(wanted) else { return Ok(false) };
+        ensure!(!current.exclusive, PreconditionFailed, "a connection has declared {wanted} as exclusive");
+        let is_complete = match wanted.check_same(&current) {
+            Ok(()) => wanted.kind() == Kind::Exchange || self.topology.mark(current.id, Kind::Created).is_some(),
+            Err(_) if self.topology.is_replaceable(&current) => false,
+            Err(fault) => return Err(fault),
+        };
+        // A declaration neither compares nor changes this argument.
+        let timeout = "x-consumer-timeout";
+        let differs = wanted.kind() == Kind::Queue && wanted.table().get(timeout) != current.table().get(timeout);
+        ensure!(!(is_complete && differs), PreconditionFailed, "{wanted} exists with another '{timeout}'");
+        if !is_complete {
+            self.assume(current.id, None);
+        } else if wanted.is_quorum() && !current.is_quorum() {
+            self.note(format!("{wanted} exists as a classic queue, and gets no policy for quorum queues"));
+        }
+        Ok(is_complete)
+    }
+
+    fn check_new(&self, entry: &Entry) -> Result<()> {
+        ensure!(!entry.name.is_empty(), PreconditionFailed, "the name is empty");
+        ensure!(!entry.name.starts_with("amq."), PreconditionFailed, "{entry} has the reserved prefix 'amq.'");
+        if self.topology.holder(entry.kind(), entry.native().as_str()).is_some() {
+            self.check_upgraded(&format!("the native name of {entry} is taken, so it"))?;
+        }
+        entry.check_new()
+    }
+
+    /// Gives a new queue the spare name that it had before a mirror or a restore, as the broker will.
+    fn with_copied_name(&self, queue: &Entry) -> Entry {
+        let is_copied = |name: &str| {
+            let exists = self.native.queues.contains(name) || self.native.resting_queues.contains(name);
+            exists && self.topology.holder(Kind::Queue, name).is_none()
+        };
+        let spare = names::copied_spare(&queue.virtual_host, &queue.name, is_copied);
+        Entry { native_name: spare.unwrap_or_default(), ..queue.clone() }
+    }
+
+    fn choose_storage(&mut self, queue: &mut Entry, options: &Options) -> Result<()> {
+        *queue = self.with_copied_name(queue);
+        let mut number = 0;
+        while self.topology.holder(Kind::Queue, queue.native().as_str()).is_some() {
+            number += 1;
+            queue.native_name = names::spare(&queue.virtual_host, &queue.name, number);
+        }
+        let native = queue.native().to_string();
+        let is_queue = self.native.queues.contains(&native);
+        let is_free = is_queue || !self.native.groups.contains(&native);
+        ensure!(is_free, PreconditionFailed, "the consumer group {native} has the name of {queue}");
+        let is_compacted = self.native.compacted_topics.contains(&native);
+        ensure!(!is_compacted, PreconditionFailed, "{queue} would lose messages in the compacted topic {native}");
+        queue.creates_topic |= !is_queue && !self.native.topics.contains(&native);
+        let alters = !options.configs().is_empty() || options.next_exchange.is_some();
+        let ends = queue.auto_delete || options.expires_ms.is_some();
+        let is_foreign = is_queue && !queue.creates_topic && !self.native.is_restored;
+        ensure!(
+            !(is_foreign && (alters || ends)),
+            PreconditionFailed,
+            "{queue} would change the existing native queue {native}; if a restore has created that, add --restored"
+        );
+        let letters = options.next_exchange.as_ref().map(|_| names::dead_letters(&queue.native()).to_string());
+        self.reserve([native].into_iter().chain(letters).collect())
+    }
+
+    /// Returns an end of a binding.
+    fn end(&mut self, wanted: Entry) -> Result<Arc<Declared>> {
+        if let Some(kind) = names::built_in(&wanted.name).filter(|_| wanted.kind() == Kind::Exchange)
+            && self.current(&wanted).is_none()
+        {
+            self.assume(new_id(), Some(&Entry { exchange_type: kind.to_owned(), ..wanted.clone() }));
+        }
+        let end = self.current(&wanted).filter(|it| !it.exclusive);
+        let hint = match wanted.kind() {
+            Kind::Exchange => "; rabbitmqctl leaves internal exchanges out, but the export of the web page has them",
+            _ => "",
+        };
+        end.ok_or_else(|| fault!(PreconditionFailed, "{wanted} is missing or not supported{hint}"))
+    }
+
+    fn check_policies(&mut self, file: &File) {
+        self.check_all("policies", &file.policies, |planner, fields| {
+            let named = planner.named(Kind::Policy, fields)?;
+            planner.policy(named, fields)
+        });
+        self.check_all("parameters", &file.parameters, Self::parameter);
+        // Between two steps, a queue could get a policy that neither the cluster nor the file means for it.
+        for (virtual_host, policies) in std::mem::take(&mut self.changed_policies) {
+            self.place = format!("the policies of vhost '{virtual_host}'");
+            let request = Request::put_policies(&virtual_host, &policies);
+            if request.body.len() > BODY_BYTES_MAX {
+                self.plan.obstacles.push(format!("{} exceed {BODY_BYTES_MAX} bytes; split the file", self.place));
+            }
+            self.plan.steps.push(self.step(Kind::Policy, policies.len() as u64, request));
+        }
+    }
+
+    fn parameter(&mut self, fields: &mut Fields) -> Result<()> {
+        let named = Entry { is_operator: true, ..self.named(Kind::Policy, fields)? };
+        let component = fields.required_name("component")?;
+        let Entry { name, virtual_host, .. } = &named;
+        ensure!(
+            component == "operator_policy",
+            PreconditionFailed,
+            "{component} '{name}' in vhost '{virtual_host}' is not supported"
+        );
+        *fields = fields.object("value")?.ok_or_else(|| missing("value"))?;
+        self.policy(named, fields)
+    }
+
+    fn policy(&mut self, named: Entry, fields: &mut Fields) -> Result<()> {
+        let wanted = read_policy(named, fields)?;
+        let policy = self.add_policy(wanted.clone())?;
+        let keeps_guards = wanted.keys().filter(|key| is_guard(key)).all(|key| policy.table().get(key).is_some());
+        // An unknown field may be a mistyped priority.
+        if keeps_guards && unknown_fields(fields).next().is_none() {
+            self.intact_policies.insert(self.place.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns the part of a policy that the cluster has after the import.
+    fn add_policy(&mut self, wanted: Entry) -> Result<Entry> {
+        ensure!(!wanted.name.is_empty(), PreconditionFailed, "the name is empty");
+        ensure!(self.policies.insert(wanted.named_id()), PreconditionFailed, "the file has {wanted} twice");
+        self.check_upgraded("a policy")?;
+        let policy = self.supported_part(wanted)?;
+        let id = policy.named_id();
+        let current = self.topology.get(id).cloned();
+        if let Some(current) = &current {
+            if json_of(current) == json_of(&policy) {
+                self.plan.unchanged += 1;
+                return Ok(policy);
+            }
+            self.note(format!("{policy} exists with other settings, and is replaced"));
+        }
+        self.check_room(id, &policy)?;
+        self.assume(id, Some(&policy));
+        self.reserve_letters(&policy).inspect_err(|_| {
+            self.assume(id, current.as_ref().map(|it| Entry { is_continued: false, ..Entry::clone(it) }).as_ref());
+        })?;
+        self.changed_policies.entry(policy.virtual_host.clone()).or_default().push(policy.clone());
+        Ok(policy)
+    }
+
+    /// Returns a policy without the keys that are not supported, and reports each of them.
+    fn supported_part(&mut self, wanted: Entry) -> Result<Entry> {
+        wanted.check_size()?;
+        let mut policy = Entry { arguments: Vec::new(), ..wanted.clone() };
+        Policy::of(&policy)?.check_version(self.native.cluster_version)?;
+        let mut settings: Vec<_> = wanted.table().collect();
+        // The range of the length depends on the overflow.
+        settings.sort_by_key(|(key, _)| *key != b"overflow");
+        for (key, value) in settings {
+            let mut definition = policy.table().without(&[]);
+            definition.put(key, value);
+            let extended = Entry { arguments: definition.bytes().to_vec(), ..policy.clone() };
+            match Policy::of(&extended) {
+                Ok(_) => policy = extended,
+                Err(fault) => self.refuse(fault.reason()),
+            }
+        }
+        let tuning: Vec<&str> = policy.keys().filter(|key| is_tuning(key)).collect();
+        if !tuning.is_empty() {
+            self.note(format!("{policy} tunes RabbitMQ's storage, which has no effect: {}", tuning.join(", ")));
+        }
+        Ok(policy)
+    }
+
+    /// Takes the places of the dead-letter queues that a policy needs.
+    fn reserve_letters(&mut self, policy: &Entry) -> Result<()> {
+        let mut needed = Vec::new();
+        for queue in self.topology.all(Kind::Queue).filter(|it| it.creates_topic && it.is_in(&policy.virtual_host)) {
+            if queue.options().next_exchange.is_some() && !self.topology.has_letter_topic(queue) {
+                let name = names::dead_letters(&queue.native).to_string();
+                let is_free = !self.native.topics.contains(&name);
+                ensure!(
+                    is_free,
+                    PreconditionFailed,
+                    "the topic {name} was not created for the dead letters of {queue}"
+                );
+                needed.push(name);
+            }
+        }
+        self.reserve(needed)
+    }
+
     /// Reports the parts of a file that are no topology.
     fn check_rest(&mut self, file: &File) {
         self.place = "users".into();
@@ -282,4 +578,9 @@ fn is_blank(value: &Json) -> bool {
         Json::Object(fields) => fields.is_empty(),
         _ => false,
     }
+}
+
+/// Checks whether the limits of a policy can drop more without a key. `delivery-limit` keeps it off classic queues.
+fn is_guard(key: &str) -> bool {
+    key.starts_with("dead") || matches!(key, "alternate-exchange" | "overflow" | "delivery-limit")
 }
