@@ -3,14 +3,12 @@
 //! A change of an exchange, a queue or a binding runs the AMQP method on a channel without a connection, and so needs
 //! the same permits.
 //!
-//! - `declarations`: exchanges, queues and bindings
+//! - `declarations`: exchanges and bindings, and the changes of queues
 //! - `queues`: the lists of queues, with their lengths
-//! - `lists`: the lists of exchanges and bindings
 //! - `hosts`: virtual hosts, with their policies and connections
 
 mod declarations;
 mod hosts;
-mod lists;
 mod queues;
 
 use std::sync::Arc;
