@@ -1,16 +1,14 @@
 //! A channel: a task that runs its methods in order, and between them confirms publishes and delivers messages.
 //!
-//! - `declare`: exchanges, queues and bindings
+//! - `declare`: exchanges, queues and bindings, and their permissions
 //! - `publish`, `confirms`, `stall`: messages from the client
-//! - `consume`, `source`, `settle`: messages to the client, and their outcomes
+//! - `consume`, `source`: messages to the client, and their outcomes
 //! - `tx`: transactions
 
 mod confirms;
 mod consume;
 mod declare;
-mod permissions;
 mod publish;
-mod settle;
 mod source;
 mod stall;
 mod tx;
@@ -39,8 +37,7 @@ use crate::session::rights::conclude;
 use crate::wire::fault::{Fault, Result, ensure, fault};
 use crate::wire::method::Method;
 use confirms::Confirms;
-use settle::Verdict;
-use source::{Source, Unacked};
+use source::{Source, Unacked, Verdict};
 
 /// The commands that run before their acks are sent on together.
 const BATCH: usize = 256;

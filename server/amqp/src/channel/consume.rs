@@ -1,4 +1,5 @@
-//! `basic.consume`, `basic.cancel`, `basic.qos` and `basic.get`, and the deliveries.
+//! Messages to the client: `basic.consume`, `basic.cancel`, `basic.qos` and `basic.get`, the deliveries, and their
+//! settlement by `basic.ack`, `basic.nack`, `basic.reject` and `basic.recover`.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -10,8 +11,8 @@ use tidelog_link::MemberPermits;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Channel;
-use super::settle::Verdict;
-use super::source::{AckTimeout, Consumer, Delivery, Feed, Role, Source, Unacked, no_wait};
+use super::source::{AckTimeout, Consumer, Delivery, Feed, Role, Source, Unacked, Verdict, no_wait};
+use crate::errors::PATIENCE;
 use crate::hub::Hub;
 use crate::metrics::Counted;
 use crate::session::outbox::DELIVERIES_BYTES;
@@ -228,6 +229,43 @@ impl Channel {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn settle(&mut self, tag: u64, is_multiple: bool, verdict: Verdict) -> Result<()> {
+        let means_all = is_multiple && tag == 0;
+        ensure!(means_all || self.unacked.contains_key(&tag), PreconditionFailed, "unknown delivery tag {tag}");
+        loop {
+            let first = self.unacked.keys().next().filter(|first| means_all || is_multiple && **first < tag);
+            let Some((tag, unacked)) = self.unacked.remove_entry(&first.map_or(tag, |first| *first)) else {
+                return Ok(());
+            };
+            match &mut self.transaction {
+                Some(transaction) => transaction.settlements.push((tag, unacked, verdict)),
+                None => self.apply(unacked, verdict),
+            }
+        }
+    }
+
+    pub(super) fn requeue_all(&mut self) {
+        while let Some((_, unacked)) = self.unacked.pop_first() {
+            self.apply(unacked, Verdict::Requeue);
+        }
+    }
+
+    pub(super) fn apply(&mut self, Unacked { source, lock, .. }: Unacked, verdict: Verdict) {
+        if let Some(source) = self.sources.get_mut(&source) {
+            source.unacked -= 1;
+            source.settle(lock, verdict);
+        }
+    }
+
+    /// Waits until the queues have stored all verdicts.
+    pub(super) async fn settled(&mut self) -> Result<()> {
+        let all = poll_fn(|context| {
+            let waiting = self.sources.values_mut().map(|it| it.poll_settled(context)).filter(Poll::is_pending).count();
+            if waiting == 0 { Poll::Ready(()) } else { Poll::Pending }
+        });
+        Ok(timeout(PATIENCE, all).await?)
     }
 
     /// Checks the permissions again if they may have changed.

@@ -14,7 +14,6 @@ use tidelog_proto::api::v1::settlement::Outcome;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::settle::Verdict;
 use crate::errors::unavailable;
 use crate::exclusive::{ExclusiveQueue, Item};
 use crate::hub::live::Lease;
@@ -22,6 +21,7 @@ use crate::message::{Message, death};
 use crate::metrics::Counted;
 use crate::topology::entry::{Declared, Id};
 use crate::wire::fault::Result;
+use crate::wire::method::Method;
 use crate::wire::table::Value;
 
 /// About this many bytes are on their way to a consumer, so one that does not read takes little memory.
@@ -110,6 +110,15 @@ pub(super) struct Delivery {
     pub(super) message: Message,
     pub(super) is_redelivered: bool,
     pub(super) lock: Lock,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Ack,
+    Requeue,
+    Reject,
+    /// The client has not seen the message.
+    Unsent,
 }
 
 impl Source {
@@ -277,6 +286,21 @@ impl Source {
         };
         let requeued = if verdict == Verdict::Requeue { jobs.len() } else { 0 };
         self.settling.push_back((tidelog_link::settle(jobs, &outcome), requeued));
+    }
+}
+
+impl Verdict {
+    pub(super) const ALL: [Self; 4] = [Self::Ack, Self::Requeue, Self::Reject, Self::Unsent];
+
+    /// Returns the tag that a method settles, whether it also means the earlier ones, and the verdict.
+    pub(super) fn of(method: &Method) -> Option<(u64, bool, Self)> {
+        let refusal = |requeue| if requeue { Self::Requeue } else { Self::Reject };
+        match *method {
+            Method::Ack { tag, multiple } => Some((tag, multiple, Self::Ack)),
+            Method::Nack { tag, multiple, requeue } => Some((tag, multiple, refusal(requeue))),
+            Method::Reject { tag, requeue } => Some((tag, false, refusal(requeue))),
+            _ => None,
+        }
     }
 }
 

@@ -9,8 +9,7 @@ use tidelog_broker::removal::Removal;
 use tidelog_client::Job;
 
 use super::Channel;
-use super::settle::Verdict;
-use super::source::{Lock, Unacked};
+use super::source::{Lock, Unacked, Verdict};
 use crate::hub::publisher::router::Targets;
 use crate::hub::publisher::transactions::NO_EFFECT;
 use crate::message::Message;
