@@ -281,6 +281,10 @@ impl Channel {
         poll_fn(|context| self.poll_confirms(context)).await.and(settled).and(cancelled)
     }
 
+    fn poll_confirms(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
+        self.confirms.poll(&self.hub, &self.session, self.number, context)
+    }
+
     fn send(&self, method: &Method) {
         self.session.outbox.send(self.number, method, None);
     }

@@ -2,16 +2,19 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::time::{Sleep, sleep};
 
+use super::PUBLISH;
 use super::stall::Stall;
-use super::{Channel, PUBLISH};
 use crate::errors::unavailable;
+use crate::hub::Hub;
 use crate::hub::publisher::copy::{Outcome, Sending};
+use crate::session::Session;
 use crate::session::meter::Charge;
 use crate::wire::fault::{Fault, Result};
 use crate::wire::method::Method;
@@ -50,32 +53,36 @@ impl Confirms {
         self.last_tag = self.last_tag.map(|tag| tag + 1);
         self.steps.push_back(Step::End { tag: self.last_tag, _charge: charge });
     }
-}
 
-impl Channel {
     /// Sends the confirms that are due. Ready once no copy is in flight.
-    pub(super) fn poll_confirms(&mut self, context: &mut Context<'_>) -> Poll<Result<()>> {
-        let Self { confirms, hub, session, number, .. } = self;
-        if confirms.check.take_if(|check| check.poll_unpin(context).is_ready()).is_some() {
-            if let Some(Step::Copy(oldest)) = confirms.steps.front() {
-                confirms.stall.check(hub, session, oldest, confirms.last_tag.is_some());
+    pub(super) fn poll(
+        &mut self,
+        hub: &Hub,
+        session: &Arc<Session>,
+        channel: u16,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<()>> {
+        if self.check.take_if(|check| check.poll_unpin(context).is_ready()).is_some() {
+            if let Some(Step::Copy(oldest)) = self.steps.front() {
+                self.stall.check(hub, session, oldest, self.last_tag.is_some());
             }
-            for step in &mut confirms.steps {
+            for step in &mut self.steps {
                 let Step::Copy(copy) = step else { continue };
                 hub.publisher.end_if_deleted(copy);
             }
         }
-        let send = |method: Option<Method>| method.iter().for_each(|it| session.outbox.send(*number, it, None));
+
+        let send = |method: Option<Method>| method.iter().for_each(|it| session.outbox.send(channel, it, None));
         let mut ack = None;
-        while let Some(step) = confirms.steps.front_mut() {
+        while let Some(step) = self.steps.front_mut() {
             match step {
                 Step::Copy(copy) => {
                     let Poll::Ready(outcome) = copy.poll(context) else { break };
-                    confirms.outcome = outcome.max(std::mem::take(&mut confirms.outcome));
+                    self.outcome = outcome.max(std::mem::take(&mut self.outcome));
                 }
                 Step::End { tag, .. } => {
-                    hub.metrics.refused.inc_by((confirms.outcome != Outcome::Done).into());
-                    match (*tag, std::mem::take(&mut confirms.outcome)) {
+                    hub.metrics.refused.inc_by((self.outcome != Outcome::Done).into());
+                    match (*tag, std::mem::take(&mut self.outcome)) {
                         (Some(tag), Outcome::Done) => ack = Some(Method::Ack { tag, multiple: ack.is_some() }),
                         (Some(tag), outcome) => {
                             hub.publisher.log_failure(&outcome);
@@ -83,20 +90,21 @@ impl Channel {
                             send(Some(Method::Nack { tag, multiple: false, requeue: false }));
                         }
                         (None, Outcome::Failed(why)) => Err(Fault { method: PUBLISH, ..unavailable(why) })?,
-                        (None, outcome) => confirms.has_refused |= outcome == Outcome::Refused,
+                        (None, outcome) => self.has_refused |= outcome == Outcome::Refused,
                     }
                 }
             }
-            confirms.steps.pop_front();
+            self.steps.pop_front();
         }
         send(ack);
-        if confirms.steps.is_empty() {
-            confirms.stall = Stall::default();
-            confirms.steps.shrink_to(1024);
+
+        if self.steps.is_empty() {
+            self.stall = Stall::default();
+            self.steps.shrink_to(1024);
             return Poll::Ready(Ok(()));
         }
-        if confirms.check.is_none() {
-            let _ = confirms.check.insert(Box::pin(sleep(CHECK_INTERVAL))).poll_unpin(context);
+        if self.check.is_none() {
+            let _ = self.check.insert(Box::pin(sleep(CHECK_INTERVAL))).poll_unpin(context);
         }
         Poll::Pending
     }
