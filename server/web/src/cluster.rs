@@ -2,7 +2,6 @@
 
 mod backlog;
 pub(crate) mod encoded;
-pub(crate) mod history;
 pub(crate) mod jobs;
 pub(crate) mod key_index;
 pub(crate) mod locate;
@@ -17,12 +16,12 @@ use std::time::Duration;
 
 use futures_util::future::FutureExt;
 use parking_lot::Mutex;
-use tidelog_broker::access::permission::{NamedTopic, Permission, ReadGroup};
+use tidelog_broker::access::permission::{NamedTopic, Permission, ReadGroup, ReadTopic};
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::data_plane::ended;
 use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
-use tidelog_client::{BrokerId, PartitionId, TopicName};
+use tidelog_client::{BrokerId, Consumer, PartitionId, TopicName};
 use tidelog_link::{BatchSender, Home, OwnClient, OwnProducer};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::{self, admin_client};
@@ -44,6 +43,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Large records that wait for their readers take at most this multiple of `in_flight_bytes_max`.
 const ENCODED_FACTOR: u64 = 4;
+
+/// What a reader requests ahead. The rest of it is wasted when a page is full.
+const BUFFER_BYTES: u32 = 512 * 1024;
 
 pub(crate) struct Cluster {
     pub(crate) home: Arc<Home>,
@@ -205,6 +207,16 @@ impl Cluster {
             leaders.extend((!leaders.contains(&leader)).then_some(leader));
         }
         leaders
+    }
+
+    /// Starts a reader of the partitions that have records before `ends`, or of all.
+    pub(crate) async fn reader(
+        &self,
+        permit: &Permit<ReadTopic>,
+        from: &[u64],
+        ends: Option<&[u64]>,
+    ) -> Result<Consumer> {
+        self.client.read(permit, from, ends, BUFFER_BYTES).await.map_err(unavailable)
     }
 
     async fn find_topic(&self, name: &TopicName) -> Result<Arc<Topic>> {

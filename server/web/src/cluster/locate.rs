@@ -11,7 +11,7 @@ use tidelog_proto::api::v1::{self, broker_client, list_offsets_result};
 use tidelog_raft::metadata::Topic;
 use tokio::time::timeout;
 
-use super::reader::ReadKind;
+use super::page::ReadKind;
 use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries, check_partition, no_leader, partitions};
 use crate::cursor::{Cursor, Start};
 use crate::failure::{Failure, Result, ensure, failure, unavailable};

@@ -1,22 +1,26 @@
-//! Reads a part of a range. Between its pages, a slow caller holds no reader and no buffer.
+//! Reads a page of records: the next ones of a range, or the last ones before a cursor. Between its pages, a slow
+//! caller holds no reader and no buffer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use tidelog_broker::access::permission::ReadTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_client::RecordView;
+use tidelog_raft::metadata::Topic;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use super::encoded::no_room;
 use super::key_index::Direction;
 use super::locate::Range;
-use super::reader::{ReadKind, batch_before, bytes_of, unreadable};
+use super::reader::{batch_before, bytes_of, unreadable};
 use super::search::Search;
-use super::{CALL_TIMEOUT, Cluster, PATIENCE};
-use crate::failure::{Result, failure, unavailable};
+use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries};
+use crate::cursor::{Cursor, Start};
+use crate::failure::{Result, ensure, failure, unavailable};
 use crate::selection::{Selection, Skipped, Verdict};
 use crate::shares::Shares;
 
@@ -39,6 +43,12 @@ const PAGE_BYTES: usize = 1024 * 1024;
 const FULL_PAGES_MAX: usize = 64;
 const SMALL_PAGE_BYTES: usize = 32 * 1024;
 
+/// The most records that a caller may ask for.
+pub(crate) const LAST_MAX: u32 = 10_000;
+
+/// After this time, a search returns what it has found.
+const SEARCH_TIME_MAX: Duration = Duration::from_secs(5);
+
 /// Shares the reading of pages, and their memory, among the callers.
 pub(crate) struct Pages {
     reads: Semaphore,
@@ -49,12 +59,33 @@ pub(crate) struct Pages {
     full: Arc<Semaphore>,
 }
 
+/// What a turn is used for.
+#[derive(Clone, Copy)]
+pub(super) enum ReadKind {
+    Local,
+    /// A read below the local start of a partition.
+    Cold,
+    Backward,
+}
+
 /// The memory of a page. The caller keeps this until its client has the page.
 #[derive(Default)]
 pub(crate) struct PageRoom(pub(crate) Option<OwnedSemaphorePermit>);
 
 /// Takes a record's partition, its JSON, and the offsets after it. Returns whether the page has room for another.
 pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, Bytes, &[u64]) -> bool + Send);
+
+/// Takes a record with its topic and partition. Returns whether it wants an older one.
+pub(crate) type TakeOlder<'a> = &'a mut (dyn FnMut(&Topic, u32, &RecordView<'_>) -> Result<bool> + Send);
+
+pub(crate) struct History {
+    /// The range whose selected records were taken.
+    pub(crate) range: Range,
+    /// Where the search continues; `None` if it has reached the start of the topic.
+    pub(crate) before: Option<Arc<Cursor>>,
+    /// The records in the range whose values the filter cannot read.
+    pub(crate) unreadable: u64,
+}
 
 impl Pages {
     pub(super) fn new() -> Self {
@@ -135,6 +166,70 @@ impl Cluster {
         Ok(skipped)
     }
 
+    /// Passes the selected records before a cursor, or before the end, to `take`, newest first.
+    pub(crate) async fn history(
+        &self,
+        permit: &Permit<ReadTopic>,
+        selection: &Selection,
+        before: Option<&Cursor>,
+        visitor: Option<String>,
+        take: TakeOlder<'_>,
+    ) -> Result<History> {
+        let retries = Retries::new();
+        loop {
+            let mut range = self.range_before(permit, selection.partition, before).await?;
+            let log_start = Arc::clone(&range.cursor);
+            if before.is_none() {
+                range.cursor = first_search_start(&range);
+            }
+            let turn = self.pages.turn(visitor.clone(), ReadKind::Backward).await?;
+            let deadline = Instant::now() + SEARCH_TIME_MAX;
+            let mut visit = |partition, record: &RecordView<'_>, _: &[u64]| take(&range.topic, partition, record);
+            let mut search = Search::new(self, &range, selection, Direction::Backward);
+            let searched = search.run(&mut visit, |_| Instant::now() >= deadline).await;
+            let (offsets, skipped) = search.finish();
+            drop(turn);
+            match searched {
+                Ok(()) => {
+                    let unreadable = skipped.unreadable;
+                    let cursor = range.cursor.moved(offsets);
+                    let before = (!log_start.has_reached(&cursor)).then(|| Arc::clone(&cursor));
+                    return Ok(History { range: Range { cursor, ..range }, before, unreadable });
+                }
+                Err(failure) if !self.encoded.has_room() => return Err(failure),
+                Err(failure) => retries.after(failure).await?,
+            }
+        }
+    }
+
+    /// Returns what the log still has before a cursor.
+    async fn range_before(
+        &self,
+        permit: &Permit<ReadTopic>,
+        partition: Option<u32>,
+        before: Option<&Cursor>,
+    ) -> Result<Range> {
+        let name = &permit.target().name;
+        let fits =
+            |topic: &Topic| before.is_none_or(|it| it.is_of(topic.id) && it.offsets.len() <= topic.partitions.len());
+        self.catch_up_unless(&|state| state.topic_by_name(name).is_none_or(|topic| fits(topic))).await?;
+        let (mut range, _) = self.locate(permit, &Start::AfterFirst(0), partition).await?;
+        ensure!(
+            fits(&range.topic),
+            410,
+            UnknownTopicId,
+            "the cursor belongs to another topic, or to a topic {name} that was deleted"
+        );
+        if let Some(before) = before {
+            let mut ends = range.cursor.offsets.clone();
+            for (partition, offset) in before.offsets.iter().enumerate() {
+                ends[partition] = ends[partition].max(range.end.offsets[partition].min(*offset));
+            }
+            range.end = range.cursor.moved(ends);
+        }
+        Ok(range)
+    }
+
     /// Returns the offset after the last record of each partition in `first..ends`. Aborted records may follow it.
     pub(super) async fn record_ends(
         &self,
@@ -212,6 +307,16 @@ fn rounds(range: &Range) -> Vec<Vec<u64>> {
     let Some(&partition) = fastrand::choice(&unread).filter(|_| unread.len() > 1) else { return vec![ends] };
     first[partition] = ends[partition];
     vec![first, ends]
+}
+
+/// Returns how far back a search without a cursor goes: [`LAST_MAX`] offsets into the object store. Otherwise each
+/// visit of an empty room would download more of the history.
+fn first_search_start(range: &Range) -> Arc<Cursor> {
+    let mut offsets = range.cursor.offsets.clone();
+    for (offset, local_start) in offsets.iter_mut().zip(&range.local_starts) {
+        *offset = local_start.saturating_sub(LAST_MAX.into()).max(*offset);
+    }
+    range.cursor.moved(offsets)
 }
 
 #[cfg(test)]

@@ -1,39 +1,12 @@
-//! Starts readers of the log.
+//! Takes batches from a reader of the log, and measures their records.
 
-use tidelog_broker::access::permission::ReadTopic;
-use tidelog_broker::access::permit::Permit;
 use tidelog_client::{ConsumeError, ConsumedBatch, Consumer, RecordView};
 use tokio::time::{Instant, timeout_at};
 
-use super::Cluster;
 use crate::failure::{Failure, Result, failure, unavailable};
-
-/// What a reader requests ahead. The rest of it is wasted when a page is full.
-const BUFFER_BYTES: u32 = 512 * 1024;
 
 /// What a record costs to look at, beside its bytes.
 const RECORD_BYTES: usize = 16;
-
-/// What a turn is used for.
-#[derive(Clone, Copy)]
-pub(super) enum ReadKind {
-    Local,
-    /// A read below the local start of a partition.
-    Cold,
-    Backward,
-}
-
-impl Cluster {
-    /// Starts a reader of the partitions that have records before `ends`, or of all.
-    pub(crate) async fn reader(
-        &self,
-        permit: &Permit<ReadTopic>,
-        from: &[u64],
-        ends: Option<&[u64]>,
-    ) -> Result<Consumer> {
-        self.client.read(permit, from, ends, BUFFER_BYTES).await.map_err(unavailable)
-    }
-}
 
 impl From<ConsumeError> for Failure {
     fn from(error: ConsumeError) -> Self {

@@ -28,7 +28,7 @@ use super::output::{FRAME_BYTES_MAX, Output, Socket, message};
 use crate::api::write::Accepted;
 use crate::api::{Api, SOCKET};
 use crate::cluster::Task;
-use crate::cluster::history::LAST_MAX;
+use crate::cluster::page::LAST_MAX;
 use crate::cursor::{Start, clock};
 use crate::failure::{Failure, Result, ensure, failure, invalid};
 use crate::json::parse;
