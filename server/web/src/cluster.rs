@@ -15,19 +15,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::FutureExt;
-use parking_lot::Mutex;
 use tidelog_broker::access::permission::{NamedTopic, Permission, ReadGroup, ReadTopic};
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::data_plane::ended;
 use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{BrokerId, Consumer, PartitionId, TopicName};
-use tidelog_link::{BatchSender, Home, OwnClient, OwnProducer};
+use tidelog_link::{Home, OwnClient};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::{self, admin_client};
 use tidelog_proto::group::GroupId;
 use tidelog_raft::metadata::{MetadataState, Queue, Topic};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -52,12 +51,9 @@ pub(crate) struct Cluster {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) metadata: watch::Receiver<MetadataState>,
     client: OwnClient,
-    /// By the `batch_bytes_max` of their topics, and by whether they send single records.
-    producers: Mutex<Vec<((u32, bool), OwnProducer)>>,
-    batches: BatchSender,
-    /// The room for the batches of idempotent writes.
-    waiting_bytes: Arc<Semaphore>,
-    keys: key_index::KeyIndex,
+    producers: write::Producers,
+    once: once::OnceSender,
+    pub(crate) keys: key_index::KeyIndex,
     pub(crate) pages: page::Pages,
     pub(crate) encoded: encoded::EncodedRecords,
     /// The turns to watch the leaders of each queue.
@@ -80,14 +76,13 @@ impl Cluster {
         let encoded_bytes_max = ENCODED_FACTOR * u64::from(home.node.config.in_flight_bytes_max);
         Ok(Self {
             encoded: encoded::EncodedRecords::new(metrics.unsent_record_bytes.clone(), encoded_bytes_max),
-            batches: BatchSender::new(&home),
-            waiting_bytes: Arc::new(Semaphore::new(once::WAITING_BYTES_MAX)),
-            keys: key_index::KeyIndex::default(),
+            once: once::OnceSender::new(&home),
+            keys: key_index::KeyIndex::new(Arc::clone(&home)),
             home,
             metrics,
             metadata,
             client,
-            producers: Mutex::default(),
+            producers: write::Producers::default(),
             pages,
             watchers: Shares::new(jobs::WATCHERS_MAX),
             wakeups: Shares::new(0),

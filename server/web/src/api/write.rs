@@ -20,7 +20,7 @@ use super::split::{Form, Records, Splitter};
 use super::{Api, Call, header};
 use crate::cluster::Cluster;
 use crate::cluster::once::{Fingerprint, OnceWrite};
-use crate::cluster::write::{Stored, bytes_of};
+use crate::cluster::write::{Stored, Writer, bytes_of};
 use crate::failure::{Failure, Result, ensure, invalid};
 use crate::json::items;
 use crate::rights::ticket::WRITE_BYTES_MAX;
@@ -164,7 +164,7 @@ impl Api {
         }
         self.cluster.catch_up_with(name, request.records.iter().filter_map(|record| record.partition).max()).await?;
         let topic = self.cluster.topic(permit).await?;
-        let writer = self.cluster.writer(permit, &topic, request.records.len() == 1).await?;
+        let writer = Writer::new(&self.cluster, permit, &topic, request.records.len() == 1).await?;
         rights.confirm(permit)?;
         request.skip_invalid(|record| writer.check(record))?;
         let mut records = std::mem::take(&mut request.records);
@@ -183,7 +183,7 @@ impl Api {
             })?;
         }
         if let Some(fingerprint) = fingerprint {
-            return Ok(Accepted::Once(self.cluster.prepare_once(&writer, &topic, &fingerprint, &records)?.into()));
+            return Ok(Accepted::Once(OnceWrite::new(&self.cluster, &writer, &topic, &fingerprint, &records)?.into()));
         }
         let mut sent: Vec<Result<Delivery>> = Vec::with_capacity(records.len());
         for record in records {

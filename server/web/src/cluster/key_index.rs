@@ -4,14 +4,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidelog_client::{BrokerId, PartitionId, RecordView};
+use tidelog_link::Home;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::LeaderEpoch;
 use tidelog_raft::metadata::Topic;
 
-use super::Cluster;
 use super::reader::bytes_of;
 
 /// Beyond this size of the index, its oldest blocks are dropped.
@@ -35,8 +36,10 @@ pub(super) enum Direction {
     Backward,
 }
 
-#[derive(Default)]
-pub(super) struct KeyIndex(Mutex<State>);
+pub(crate) struct KeyIndex {
+    home: Arc<Home>,
+    state: Mutex<State>,
+}
 
 #[derive(Default)]
 struct State {
@@ -77,7 +80,7 @@ pub(super) struct Span {
 
 /// Adds the keys of consecutive records to the index.
 pub(crate) struct Indexer<'a> {
-    cluster: &'a Cluster,
+    index: &'a KeyIndex,
     identity: LogIdentity,
     /// As it was at the start of the block; `None` without a leader.
     log: Option<Log>,
@@ -90,11 +93,15 @@ pub(super) fn hash(key: &[u8]) -> u32 {
     crc32fast::hash(key)
 }
 
-impl Cluster {
+impl KeyIndex {
+    pub(super) fn new(home: Arc<Home>) -> Self {
+        Self { home, state: Mutex::default() }
+    }
+
     /// Returns an indexer, which must get every committed record from the offset `start` on.
     pub(crate) fn indexer(&self, topic: &Topic, partition: u32, start: u64) -> Indexer<'_> {
         let identity = LogIdentity { topic_id: topic.id, partition: PartitionId::new(partition) };
-        Indexer { cluster: self, identity, log: self.log(identity), start, hashes: Vec::new(), bytes: 0 }
+        Indexer { index: self, identity, log: self.log(identity), start, hashes: Vec::new(), bytes: 0 }
     }
 
     /// Returns the first or last part of `unread` that may have a key with one of these hashes.
@@ -106,7 +113,7 @@ impl Cluster {
         direction: Direction,
     ) -> Span {
         let Some(log) = self.log(identity) else { return Span { offsets: unread, is_indexed: false } };
-        let state = self.keys.0.lock();
+        let state = self.state.lock();
         let mut rest = unread;
         for _ in 0..SKIPPED_BLOCKS_MAX {
             if rest.is_empty() {
@@ -128,7 +135,7 @@ impl Cluster {
     }
 
     fn log(&self, identity: LogIdentity) -> Option<Log> {
-        let leadership = self.node().leadership(identity)?;
+        let leadership = self.home.node.leadership(identity)?;
         Some(Log { identity, leader: leadership.leader?, epoch: leadership.epoch })
     }
 }
@@ -152,12 +159,12 @@ impl Indexer<'_> {
         hashes.sort_unstable();
         hashes.dedup();
         if let Some(log) = self.log {
-            let mut state = self.cluster.keys.0.lock();
+            let mut state = self.index.state.lock();
             if self.bytes >= BLOCK_BYTES_MIN || state.blocks.contains_key(&Place { log, offset: end }) {
                 state.insert(Place { log, offset: self.start }, Block { end, hashes: hashes.into() });
             }
         }
-        self.log = self.cluster.log(self.identity);
+        self.log = self.index.log(self.identity);
         self.start = end;
         self.bytes = 0;
     }

@@ -11,13 +11,14 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::limits::BATCH_BYTES_CEILING;
 use tidelog_broker::partitions::write_ids::{HEADER, WriteId};
 use tidelog_client::{ErrorCode, PartitionId};
+use tidelog_link::{BatchSender, Home};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, PushError, RecordBatch};
 use tidelog_proto::error_code;
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_raft::metadata::Topic;
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::write::{Stored, Writer, headers_of, message_id};
@@ -25,10 +26,17 @@ use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries, no_leader};
 use crate::failure::{Failure, Result, ensure, failure, invalid, unavailable};
 
 /// The batches that wait for their leaders take at most this much. It has room for the largest request.
-pub(super) const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
+const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The partitions to which one request writes at the same time.
 const PARTITIONS_AT_ONCE: usize = 16;
+
+/// What the idempotent writes of a broker share.
+pub(super) struct OnceSender {
+    batches: BatchSender,
+    /// One permit for each byte that may still wait for a leader.
+    waiting_bytes: Arc<Semaphore>,
+}
 
 /// What a retry has in common with its first try. Headers and times are left out, because senders change them.
 pub(crate) struct Fingerprint {
@@ -71,6 +79,12 @@ struct Part {
     /// The place of each record in the request.
     places: Vec<usize>,
     batches: Vec<RecordBatch>,
+}
+
+impl OnceSender {
+    pub(super) fn new(home: &Arc<Home>) -> Self {
+        Self { batches: BatchSender::new(home), waiting_bytes: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+    }
 }
 
 impl Fingerprint {
@@ -127,20 +141,21 @@ impl PartFingerprint {
     }
 }
 
-impl Cluster {
+impl OnceWrite {
     /// Encodes the batches of records that have passed [`Writer::check`], and whose partitions are decided.
-    pub(crate) fn prepare_once(
-        &self,
+    pub(crate) fn new(
+        cluster: &Cluster,
         writer: &Writer<'_>,
         topic: &Arc<Topic>,
         fingerprint: &Fingerprint,
         records: &[JsonRecord],
-    ) -> Result<OnceWrite> {
+    ) -> Result<Self> {
         let mut by_partition: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
         for (place, record) in records.iter().enumerate() {
             by_partition.entry(writer.partition(record).unwrap_or(PartitionId::new(0))).or_default().push(place);
         }
-        let now_ms = self.node().clock().now_ms();
+
+        let now_ms = cluster.node().clock().now_ms();
         let mut parts = Vec::new();
         for (partition, places) in by_partition {
             let own: Vec<_> = places.iter().map(|place| &records[*place]).collect();
@@ -156,9 +171,10 @@ impl Cluster {
             }
             parts.push(Part { partition, places, batches });
         }
+
         let bytes: usize = parts.iter().flat_map(|part| &part.batches).map(|batch| batch.bytes().len()).sum();
-        let room = Arc::clone(&self.waiting_bytes).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
-        Ok(OnceWrite {
+        let room = Arc::clone(&cluster.once.waiting_bytes).try_acquire_many_owned(bytes.try_into().unwrap_or(u32::MAX));
+        Ok(Self {
             permit: writer.permit.clone(),
             topic: Arc::clone(topic),
             parts,
@@ -167,9 +183,7 @@ impl Cluster {
             _room: room.map_err(|_| failure!(503, Overloaded, "too many records wait to be stored"))?,
         })
     }
-}
 
-impl OnceWrite {
     /// Returns the first of the partitions that get records.
     pub(crate) fn first_partition(&self) -> LogIdentity {
         LogIdentity { topic_id: self.topic.id, partition: self.parts[0].partition }
@@ -250,7 +264,7 @@ impl OnceWrite {
             ..Default::default()
         };
         let unknown = |cause: &str| failure!(504, RequestTimedOut, "the record may be stored: {cause}");
-        let answer = timeout(CALL_TIMEOUT, cluster.batches.send(&self.permit, &address, batch)).await;
+        let answer = timeout(CALL_TIMEOUT, cluster.once.batches.send(&self.permit, &address, batch)).await;
         let answer = answer.map_err(|_| unknown("the leader has not answered in time"))?;
         match answer.map_err(|status| unknown(status.message()))? {
             v1::produce_ack::Result::Appended(appended) => Ok(appended),

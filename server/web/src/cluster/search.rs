@@ -176,7 +176,7 @@ impl<'a> Search<'a> {
     async fn advance(&mut self, lane: &mut Lane, found_bytes_max: usize) -> Result<()> {
         let identity = LogIdentity { topic_id: self.range.topic.id, partition: PartitionId::new(lane.partition) };
         let mut span = match &self.hashes {
-            Some(hashes) => self.cluster.next_span(identity, lane.unread.clone(), hashes, self.direction),
+            Some(hashes) => self.cluster.keys.next_span(identity, lane.unread.clone(), hashes, self.direction),
             None => Span { offsets: lane.unread.clone(), is_indexed: false },
         };
         let is_guess = self.direction == Direction::Backward && !span.is_indexed;
@@ -229,7 +229,7 @@ impl<'a> Search<'a> {
             Direction::Backward if span.is_indexed => usize::MAX,
             Direction::Backward => 4 * PIECE_BYTES_MAX,
         };
-        let mut indexer = self.cluster.indexer(&self.range.topic, lane.partition, span.offsets.start);
+        let mut indexer = self.cluster.keys.indexer(&self.range.topic, lane.partition, span.offsets.start);
         let mut reader = self.reader(lane.partition, &span.offsets).await?;
         'batches: while let Some(batch) = self.next_batch(&mut reader).await? {
             for record in batch.records().map_err(unreadable)?.views() {

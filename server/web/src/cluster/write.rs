@@ -1,5 +1,6 @@
 //! Writes records. All callers share batches, and a leader refuses a batch as a whole, so each record is checked first.
 
+use parking_lot::Mutex;
 use tidelog_broker::access::permission::WriteTopic;
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::replicas::Node;
@@ -25,6 +26,18 @@ const HEADER_OVERHEAD_BYTES: usize = 10;
 
 /// The years 2001 to 2286 in seconds. As milliseconds, they are early in 1970.
 const SECONDS: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
+
+/// The producers that all callers share.
+#[derive(Default)]
+pub(super) struct Producers(Mutex<Vec<(ProducerKind, OwnProducer)>>);
+
+/// The settings in which producers differ.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ProducerKind {
+    batch_bytes_max: u32,
+    /// Whether the producer sends the records of requests that have only one.
+    is_single: bool,
+}
 
 /// Writes to one topic.
 pub(crate) struct Writer<'a> {
@@ -60,36 +73,47 @@ impl From<RecordMetadata> for Stored {
     }
 }
 
-impl Cluster {
-    /// Returns a writer. At a full queue or disk, a single record fails, and several wait, to keep their order.
-    pub(crate) async fn writer<'a>(
-        &'a self,
-        permit: &'a Permit<WriteTopic>,
-        topic: &'a Topic,
-        is_single: bool,
-    ) -> Result<Writer<'a>> {
-        let config = &self.node().config;
-        let limits = self.node().defaults().settings(&topic.configs).produce_limits(self.node().clock().now_ms());
-        let (max, buffer_bytes) = (limits.batch_bytes_max, BUFFER_BYTES_MIN.max(config.in_flight_bytes_max as usize));
-        loop {
-            if let Some((_, producer)) = self.producers.lock().iter().find(|(of, _)| *of == (max, is_single)) {
-                let congested = producer.congested(&topic.name);
-                return Ok(Writer { node: self.node(), topic, limits, producer: producer.clone(), permit, congested });
-            }
-            let settings = ProducerSettings {
-                batch_bytes_max: max,
-                buffer_bytes,
-                delivery_timeout: PATIENCE,
-                when_full: if is_single { WhenFull::Fail } else { WhenFull::Retry },
-                sends_by_id: false,
-            };
-            let producer = self.client.producer(settings).await;
-            self.producers.lock().push(((max, is_single), producer.map_err(unavailable)?));
-        }
+impl Producers {
+    fn find(&self, kind: ProducerKind) -> Option<OwnProducer> {
+        self.0.lock().iter().find(|(other, _)| *other == kind).map(|(_, producer)| producer.clone())
+    }
+
+    async fn add(&self, cluster: &Cluster, kind: ProducerKind) -> Result<()> {
+        let settings = ProducerSettings {
+            batch_bytes_max: kind.batch_bytes_max,
+            buffer_bytes: BUFFER_BYTES_MIN.max(cluster.node().config.in_flight_bytes_max as usize),
+            delivery_timeout: PATIENCE,
+            when_full: if kind.is_single { WhenFull::Fail } else { WhenFull::Retry },
+            sends_by_id: false,
+        };
+        let producer = cluster.client.producer(settings).await.map_err(unavailable)?;
+        self.0.lock().push((kind, producer));
+        Ok(())
     }
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    /// Returns a writer. At a full queue or disk, a single record fails, and several wait, to keep their order.
+    pub(crate) async fn new(
+        cluster: &'a Cluster,
+        permit: &'a Permit<WriteTopic>,
+        topic: &'a Topic,
+        is_single: bool,
+    ) -> Result<Self> {
+        let node = cluster.node();
+        let limits = node.defaults().settings(&topic.configs).produce_limits(node.clock().now_ms());
+        let kind = ProducerKind { batch_bytes_max: limits.batch_bytes_max, is_single };
+
+        // Two callers may add a producer at the same time. Both then find the first one, so records keep their order.
+        loop {
+            if let Some(producer) = cluster.producers.find(kind) {
+                let congested = producer.congested(&topic.name);
+                return Ok(Self { node, topic, limits, producer, permit, congested });
+            }
+            cluster.producers.add(cluster, kind).await?;
+        }
+    }
+
     /// Checks that the topic accepts a caller's record.
     pub(crate) fn check(&self, record: &JsonRecord) -> Result<()> {
         let (limits, name) = (&self.limits, &self.topic.name);

@@ -111,7 +111,7 @@ impl Streams {
         let (mut timer, mut ticks, mut unused, mut leaderless) = (interval_at(Instant::now() + TICK, TICK), 0, 0, 0);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut indexers: Vec<_> =
-            (0..).zip(&from).map(|(partition, start)| cluster.indexer(&feed.topic, partition, *start)).collect();
+            (0..).zip(&from).map(|(partition, start)| cluster.keys.indexer(&feed.topic, partition, *start)).collect();
         let mut holds = pin!(self.report_holds(feed));
         while cluster.is_current(&feed.topic) && unused < TICKS {
             tokio::select! {

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::feed::Subscriber;
 use super::rooms::{LINGER, Rooms, entry};
+use crate::cluster::write::Writer;
 use crate::cluster::{Cluster, PATIENCE};
 use crate::cursor::Start;
 use crate::failure::{Failure, Result, ensure, unavailable};
@@ -226,7 +227,7 @@ impl Presence {
     async fn write(&self, changes: &[(String, bool)]) -> Result<()> {
         let permit = self.permit()?;
         let topic = self.cluster.topic(&permit).await?;
-        let (writer, mut deliveries) = (self.cluster.writer(&permit, &topic, false).await?, Vec::new());
+        let (writer, mut deliveries) = (Writer::new(&self.cluster, &permit, &topic, false).await?, Vec::new());
         for (entry, is_present) in changes {
             let (key, value) = (Some(entry.clone().into()), is_present.then(Bytes::new));
             deliveries.push(writer.send(&JsonRecord { key, value, ..JsonRecord::default() })?);
