@@ -51,7 +51,7 @@ pub(super) enum Form {
 pub(super) struct Records {
     pub(super) records: Vec<JsonRecord>,
     /// Where each record is in the body. Empty if the body is one value.
-    pub(super) places: Vec<Place>,
+    pub(super) locations: Vec<Location>,
     /// Whether an invalid record is left out, instead of failing the request.
     pub(super) skips_invalid: bool,
     pub(super) skipped_count: usize,
@@ -61,7 +61,7 @@ pub(super) struct Records {
 
 /// A line of a body, and an item of an array that begins in it. Both count from 1.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Location {
     line: usize,
     item: Option<usize>,
     /// How many records precede this one, with those that are left out.
@@ -90,7 +90,7 @@ impl Form {
     }
 }
 
-impl Place {
+impl Location {
     pub(super) fn explain(self, failure: Failure) -> Failure {
         match self.item {
             Some(item) => failure.at(&format_args!("item {item} of the array in line {}", self.line)),
@@ -105,14 +105,15 @@ impl Records {
         if !self.skips_invalid {
             return Ok(());
         }
-        for (record, place) in std::mem::take(&mut self.records).into_iter().zip(std::mem::take(&mut self.places)) {
+        for (record, location) in std::mem::take(&mut self.records).into_iter().zip(std::mem::take(&mut self.locations))
+        {
             match check(&record) {
                 Err(failure) if matches!(failure.status, 400 | 413) && failure.code != ErrorCode::InvalidTopic => {
-                    self.skip(place, failure)?;
+                    self.skip(location, failure)?;
                 }
                 _ => {
                     self.records.push(record);
-                    self.places.push(place);
+                    self.locations.push(location);
                 }
             }
         }
@@ -120,14 +121,14 @@ impl Records {
     }
 
     /// Notes why a record is left out, or fails if it may not be.
-    fn skip(&mut self, place: Place, failure: Failure) -> Result<()> {
-        let failure = place.explain(failure);
+    fn skip(&mut self, location: Location, failure: Failure) -> Result<()> {
+        let failure = location.explain(failure);
         if !self.skips_invalid {
             return Err(failure);
         }
         self.skipped_count += 1;
         if self.causes.len() < CAUSES_MAX {
-            self.causes.insert(place.number, failure);
+            self.causes.insert(location.number, failure);
         }
         Ok(())
     }
@@ -281,15 +282,15 @@ impl Splitter {
     }
 
     fn add_at(&mut self, line: usize, item: Option<usize>, record: Result<JsonRecord>) -> Result<()> {
-        let place = Place { line, item, number: self.found.count() };
+        let location = Location { line, item, number: self.found.count() };
         let count_max = if self.form.is_split() { VALUES_MAX } else { RECORDS_MAX };
-        ensure!(place.number < count_max, 413, BatchTooLarge, "a request has at most {count_max} records");
+        ensure!(location.number < count_max, 413, BatchTooLarge, "a request has at most {count_max} records");
         match record {
             Ok(record) => {
-                self.found.places.push(place);
+                self.found.locations.push(location);
                 self.add(record)
             }
-            Err(failure) => self.found.skip(place, failure),
+            Err(failure) => self.found.skip(location, failure),
         }
     }
 

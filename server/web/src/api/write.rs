@@ -76,10 +76,10 @@ async fn store(call: &mut Call<'_>, permit: &Permit<WriteTopic>) -> Result<Reply
     let mut first_failure = None;
     let mut may_be_stored = false;
     let mut outcomes = accepted.results(&call.api.cluster).await.into_iter();
-    let mut places = records.places.iter().peekable();
+    let mut locations = records.locations.iter().peekable();
     let unexplained = invalid("skipped").json();
-    for number in 0..records.places.len() + records.skipped_count {
-        if places.next_if(|place| place.number == number).is_none() {
+    for number in 0..records.locations.len() + records.skipped_count {
+        if locations.next_if(|location| location.number == number).is_none() {
             results.extend([records.causes.get(&number).map(Failure::json).as_ref().unwrap_or(&unexplained), "\n"]);
             continue;
         }
@@ -177,8 +177,8 @@ impl Api {
                 keyless = keyless.or_else(|| self.cluster.any_led_partition(&topic));
                 record.partition = keyless;
             }
-            stamped.and_then(|()| writer.check(record)).map_err(|failure| match request.places.get(number) {
-                Some(place) => place.explain(failure),
+            stamped.and_then(|()| writer.check(record)).map_err(|failure| match request.locations.get(number) {
+                Some(location) => location.explain(failure),
                 None => failure,
             })?;
         }

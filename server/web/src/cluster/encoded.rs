@@ -21,7 +21,7 @@ const JOB_SHARE: u64 = 4;
 
 /// The large records that wait for the clients of a broker.
 pub(crate) struct EncodedRecords {
-    by_place: Mutex<HashMap<Place, Weak<Charged>>>,
+    by_id: Mutex<HashMap<RecordId, Weak<Charged>>>,
     bytes: Gauge,
     /// The part of `bytes` that is jobs.
     job_bytes: Gauge,
@@ -30,7 +30,7 @@ pub(crate) struct EncodedRecords {
 }
 
 #[derive(PartialEq, Eq, Hash)]
-struct Place {
+struct RecordId {
     topic_id: TopicId,
     partition: u32,
     offset: Offset,
@@ -48,7 +48,7 @@ struct Owner(Arc<Charged>);
 
 impl EncodedRecords {
     pub(super) fn new(bytes: Gauge, bytes_max: u64) -> Self {
-        Self { by_place: Mutex::default(), bytes, job_bytes: Gauge::default(), bytes_max }
+        Self { by_id: Mutex::default(), bytes, job_bytes: Gauge::default(), bytes_max }
     }
 
     pub(crate) fn has_room(&self) -> bool {
@@ -70,9 +70,9 @@ impl EncodedRecords {
         if record_bytes < SHARED_BYTES_MIN {
             return Some(encode().into());
         }
-        let place = Place { topic_id: topic.id, partition, offset: record.offset, timestamp: record.timestamp };
-        let known = self.by_place.lock().get(&place).and_then(Weak::upgrade);
-        let shared = known.or_else(|| self.has_room().then(|| self.insert(place, encode())))?;
+        let id = RecordId { topic_id: topic.id, partition, offset: record.offset, timestamp: record.timestamp };
+        let known = self.by_id.lock().get(&id).and_then(Weak::upgrade);
+        let shared = known.or_else(|| self.has_room().then(|| self.insert(id, encode())))?;
         Some(Bytes::from_owner(Owner(shared)))
     }
 
@@ -81,14 +81,14 @@ impl EncodedRecords {
         Bytes::from_owner(Owner(Charged::new(json, vec![self.bytes.clone(), self.job_bytes.clone()])))
     }
 
-    fn insert(&self, place: Place, json: String) -> Arc<Charged> {
-        let mut by_place = self.by_place.lock();
-        if by_place.len() == by_place.capacity() {
-            by_place.retain(|_, json| json.strong_count() > 0);
-            let count = by_place.len();
-            by_place.reserve(count);
+    fn insert(&self, id: RecordId, json: String) -> Arc<Charged> {
+        let mut by_id = self.by_id.lock();
+        if by_id.len() == by_id.capacity() {
+            by_id.retain(|_, json| json.strong_count() > 0);
+            let count = by_id.len();
+            by_id.reserve(count);
         }
-        let entry = by_place.entry(place).or_default();
+        let entry = by_id.entry(id).or_default();
         // Another thread may have encoded the record meanwhile.
         let shared = entry.upgrade().unwrap_or_else(|| Charged::new(json, vec![self.bytes.clone()]));
         *entry = Arc::downgrade(&shared);

@@ -44,9 +44,9 @@ pub(crate) struct KeyIndex {
 #[derive(Default)]
 struct State {
     /// By their first offsets. Invariant: no two blocks of a log overlap.
-    blocks: BTreeMap<Place, Block>,
+    blocks: BTreeMap<LogOffset, Block>,
     /// The keys of `blocks`, oldest first.
-    order: VecDeque<Place>,
+    order: VecDeque<LogOffset>,
     memory_bytes: usize,
 }
 
@@ -59,7 +59,7 @@ struct Log {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct LogOffset {
     log: Log,
     offset: u64,
 }
@@ -120,7 +120,7 @@ impl KeyIndex {
                 break;
             }
             let offset = if direction == Direction::Forward { rest.start } else { rest.end - 1 };
-            let (around, block) = state.around(Place { log, offset });
+            let (around, block) = state.around(LogOffset { log, offset });
             let offsets = around.start.max(rest.start)..around.end.min(rest.end);
             if block.is_none_or(|block| hashes.iter().any(|hash| block.hashes.binary_search(hash).is_ok())) {
                 return Span { offsets, is_indexed: block.is_some() };
@@ -160,8 +160,8 @@ impl Indexer<'_> {
         hashes.dedup();
         if let Some(log) = self.log {
             let mut state = self.index.state.lock();
-            if self.bytes >= BLOCK_BYTES_MIN || state.blocks.contains_key(&Place { log, offset: end }) {
-                state.insert(Place { log, offset: self.start }, Block { end, hashes: hashes.into() });
+            if self.bytes >= BLOCK_BYTES_MIN || state.blocks.contains_key(&LogOffset { log, offset: end }) {
+                state.insert(LogOffset { log, offset: self.start }, Block { end, hashes: hashes.into() });
             }
         }
         self.log = self.index.log(self.identity);
@@ -171,19 +171,19 @@ impl Indexer<'_> {
 }
 
 impl State {
-    /// Returns the offsets of the block that holds a place, with that block, or else those of the gap around it.
-    fn around(&self, place: Place) -> (Range<u64>, Option<&Block>) {
-        let earlier = self.blocks.range(Place { offset: 0, ..place }..=place).next_back();
-        if let Some((first, block)) = earlier.filter(|(_, block)| block.end > place.offset) {
+    /// Returns the offsets of the block that holds an offset, with that block, or else those of the gap around it.
+    fn around(&self, at: LogOffset) -> (Range<u64>, Option<&Block>) {
+        let earlier = self.blocks.range(LogOffset { offset: 0, ..at }..=at).next_back();
+        if let Some((first, block)) = earlier.filter(|(_, block)| block.end > at.offset) {
             return (first.offset..block.end, Some(block));
         }
-        let later = self.blocks.range(place..=Place { offset: u64::MAX, ..place }).next();
+        let later = self.blocks.range(at..=LogOffset { offset: u64::MAX, ..at }).next();
         let start = earlier.map_or(0, |(_, block)| block.end);
         (start..later.map_or(u64::MAX, |(first, _)| first.offset), None)
     }
 
     /// Adds the first part of a block that no other covers.
-    fn insert(&mut self, mut first: Place, mut block: Block) {
+    fn insert(&mut self, mut first: LogOffset, mut block: Block) {
         while first.offset < block.end {
             let (around, known) = self.around(first);
             if known.is_some() {

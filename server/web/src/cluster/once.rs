@@ -53,8 +53,8 @@ pub(crate) struct Fingerprint {
 struct Route {
     /// The partition that the caller has named.
     partition: Option<u32>,
-    /// The place in the request of a record whose message ID decides its partition.
-    place: Option<u64>,
+    /// The index in the request of a record whose message ID decides its partition.
+    index: Option<u64>,
 }
 
 /// The fingerprint of the records that go to one partition.
@@ -76,8 +76,8 @@ pub(crate) struct OnceWrite {
 /// The records of a write that go to one partition.
 struct Part {
     partition: PartitionId,
-    /// The place of each record in the request.
-    places: Vec<usize>,
+    /// The index of each record in the request.
+    indexes: Vec<usize>,
     batches: Vec<RecordBatch>,
 }
 
@@ -100,11 +100,11 @@ impl Fingerprint {
         }
         let mut content = name.clone();
         let mut routes = Vec::with_capacity(records.len());
-        for (place, record) in (0..).zip(records) {
+        for (index, record) in (0..).zip(records) {
             add_field(&mut content, record.key.as_deref());
             add_field(&mut content, record.value.as_deref());
             let goes_by_id = record.key.is_none() && record.partition.is_none() && message_id(record).is_some();
-            routes.push(Route { partition: record.partition, place: goes_by_id.then_some(place) });
+            routes.push(Route { partition: record.partition, index: goes_by_id.then_some(index) });
         }
         Self { name, content, routes }
     }
@@ -116,17 +116,17 @@ impl Fingerprint {
     }
 
     /// Narrows the fingerprint to the records of one partition, which are others once the topic has grown.
-    fn of_part(&self, records: &[&JsonRecord], places: &[usize]) -> PartFingerprint {
+    fn of_part(&self, records: &[&JsonRecord], indexes: &[usize]) -> PartFingerprint {
         let mut name = self.name.clone();
-        let targets = records.iter().zip(places).map(|(record, place)| (record.key.as_deref(), self.routes[*place]));
+        let targets = records.iter().zip(indexes).map(|(record, index)| (record.key.as_deref(), self.routes[*index]));
         for (key, route) in targets.collect::<BTreeSet<_>>() {
             add_field(&mut name, key);
             name.update(route.partition.unwrap_or(u32::MAX).to_be_bytes());
-            name.update(route.place.unwrap_or(u64::MAX).to_be_bytes());
+            name.update(route.index.unwrap_or(u64::MAX).to_be_bytes());
         }
         let mut content = self.content.clone();
-        for place in places {
-            content.update((*place as u64).to_be_bytes());
+        for index in indexes {
+            content.update((*index as u64).to_be_bytes());
         }
         PartFingerprint { name, content }
     }
@@ -151,15 +151,15 @@ impl OnceWrite {
         records: &[JsonRecord],
     ) -> Result<Self> {
         let mut by_partition: BTreeMap<PartitionId, Vec<usize>> = BTreeMap::new();
-        for (place, record) in records.iter().enumerate() {
-            by_partition.entry(writer.partition(record).unwrap_or(PartitionId::new(0))).or_default().push(place);
+        for (index, record) in records.iter().enumerate() {
+            by_partition.entry(writer.partition(record).unwrap_or(PartitionId::new(0))).or_default().push(index);
         }
 
         let now_ms = cluster.node().clock().now_ms();
         let mut parts = Vec::new();
-        for (partition, places) in by_partition {
-            let own: Vec<_> = places.iter().map(|place| &records[*place]).collect();
-            let fingerprint = fingerprint.of_part(&own, &places);
+        for (partition, indexes) in by_partition {
+            let own: Vec<_> = indexes.iter().map(|index| &records[*index]).collect();
+            let fingerprint = fingerprint.of_part(&own, &indexes);
             let mut batches = Vec::new();
             let mut start = 0;
             while start < own.len() {
@@ -169,7 +169,7 @@ impl OnceWrite {
                 let id = fingerprint.id(&taken);
                 batches.push(fill(writer, &own[taken], id, now_ms)?.finish().map_err(invalid)?);
             }
-            parts.push(Part { partition, places, batches });
+            parts.push(Part { partition, indexes, batches });
         }
 
         let bytes: usize = parts.iter().flat_map(|part| &part.batches).map(|batch| batch.bytes().len()).sum();
@@ -193,19 +193,19 @@ impl OnceWrite {
     pub(crate) async fn send(&self, cluster: &Cluster) -> Vec<Result<Stored>> {
         let sends = stream::iter(0..self.parts.len()).map(|number| self.send_part(cluster, &self.parts[number]));
         let results: Vec<_> = sends.buffered(PARTITIONS_AT_ONCE).concat().await;
-        let mut placed: Vec<_> = self.parts.iter().flat_map(|part| &part.places).zip(results).collect();
-        placed.sort_by_key(|(place, _)| **place);
-        placed.into_iter().map(|(_, result)| result).collect()
+        let mut indexed: Vec<_> = self.parts.iter().flat_map(|part| &part.indexes).zip(results).collect();
+        indexed.sort_by_key(|(index, _)| **index);
+        indexed.into_iter().map(|(_, result)| result).collect()
     }
 
     /// Sends one batch after another. None overtakes one that has failed.
     async fn send_part(&self, cluster: &Cluster, part: &Part) -> Vec<Result<Stored>> {
-        let mut results = Vec::with_capacity(part.places.len());
+        let mut results = Vec::with_capacity(part.indexes.len());
         for batch in &part.batches {
             let appended = match self.send_batch(cluster, part.partition, batch).await {
                 Ok(appended) => appended,
                 Err(failure) => {
-                    results.resize(part.places.len(), Err(failure));
+                    results.resize(part.indexes.len(), Err(failure));
                     break;
                 }
             };
@@ -309,5 +309,5 @@ fn add_field(hash: &mut Sha256, field: Option<&[u8]>) {
 
 fn first_bytes<const N: usize>(hash: Sha256) -> [u8; N] {
     let digest = hash.finalize();
-    std::array::from_fn(|place| digest[place])
+    std::array::from_fn(|index| digest[index])
 }
