@@ -158,7 +158,8 @@ impl Channel {
     /// Returns whether the client has closed the channel.
     async fn serve(&mut self, inputs: &mut mpsc::UnboundedReceiver<Input>) -> Result<bool> {
         while let Some(first) = poll_fn(|context| self.poll_input(inputs, context)).await? {
-            let (mut next, mut count) = (Some(first), 0);
+            let mut next = Some(first);
+            let mut count = 0;
             while let Some((command, charge)) = next {
                 let (method, result) = match command {
                     Command::Publish { message, is_mandatory } => {

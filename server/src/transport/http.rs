@@ -137,7 +137,8 @@ pub(crate) struct Observed {
 /// Serves the port until `stop` resolves, then closes all connections.
 pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Future<Output = ()>) {
     let connections_max = observed.plane.config.http_connections_max;
-    let (places, displaced) = (Places::new(connections_max, usize::MAX, Default::default()), Attempts::default());
+    let places = Places::new(connections_max, usize::MAX, Default::default());
+    let displaced = Attempts::default();
     let mut connections = JoinSet::new();
     let mut stop = std::pin::pin!(stop);
     loop {
@@ -180,7 +181,8 @@ async fn serve_connection(mut stream: Box<dyn ByteStream>, socket: Arc<Socket>, 
     let Ok(Ok((stream, origin))) = timeout(HEADER_TIMEOUT, greeting).await else { return };
     let origin = Arc::new(origin);
     let answer = service_fn(move |request: Request<Incoming>| {
-        let (observed, origin) = (observed.clone(), Arc::clone(&origin));
+        let observed = observed.clone();
+        let origin = Arc::clone(&origin);
         async move { Ok::<_, Infallible>(answer(request, &origin, &observed).await) }
     });
     let connection = http1::Builder::new()
@@ -350,7 +352,8 @@ async fn login(
 }
 
 fn redirect(location: &str, cookie: Option<header::HeaderValue>) -> Response<Full<Bytes>> {
-    let (status, location) = (StatusCode::SEE_OTHER, Some(location.to_owned()));
+    let status = StatusCode::SEE_OTHER;
+    let location = Some(location.to_owned());
     let mut response = page(Page { status, content_type: "text/plain", body: Bytes::new(), location });
     response.headers_mut().extend(cookie.map(|cookie| (header::SET_COOKIE, cookie)));
     response
@@ -381,7 +384,8 @@ async fn page_request(request: Request<Incoming>, is_form: bool) -> Option<PageR
     } else {
         None
     };
-    let (path, query) = (head.uri.path().to_owned(), head.uri.query().unwrap_or_default().to_owned());
+    let path = head.uri.path().to_owned();
+    let query = head.uri.query().unwrap_or_default().to_owned();
     Some(PageRequest { host: header(header::HOST), path, query, form })
 }
 

@@ -55,7 +55,8 @@ impl Visitor {
         origin: &Origin,
         call: &'static str,
     ) -> Result<Self, v1::Error> {
-        let (gate, is_rescue) = (&plane.gate, call == METRICS);
+        let gate = &plane.gate;
+        let is_rescue = call == METRICS;
         let token = bearer_token(gate, headers);
         let is_login_required = gate.settings().0 == AccessMode::Login;
         let anonymous = || gate.authenticate(None, origin, call, true).map(|authenticated| (None, authenticated));
@@ -116,7 +117,8 @@ pub(super) async fn log_in(gate: &Gate, origin: &Origin, fields: &str) -> Result
 
 /// Ends the session of a request's cookie. Returns `false` if it may still be valid.
 pub(super) async fn log_out(plane: &DataPlane, node: &Weak<Node>, headers: &HeaderMap, origin: &Origin) -> bool {
-    let (Some(cookie), Some(node)) = (cookie(headers, origin), node.upgrade()) else { return true };
+    let Some(cookie) = cookie(headers, origin) else { return true };
+    let Some(node) = node.upgrade() else { return true };
     let access = match plane.gate.authenticate(Some(cookie), origin, "/logout", false) {
         Ok(authenticated) => Access::new(&plane.gate, authenticated, Some(origin.address), "/logout"),
         Err(error) => return !error.retriable,

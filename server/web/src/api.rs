@@ -189,8 +189,9 @@ fn wrong_method(allowed: &str) -> Reply {
 /// Answers the opening handshake of RFC 6455.
 fn socket(call: Call<'_>) -> Result<Reply> {
     call.query.finish()?;
-    let [upgrade, version, key] =
-        ["upgrade", "sec-websocket-version", "sec-websocket-key"].map(|it| header(&call.head.headers, it));
+    let upgrade = header(&call.head.headers, "upgrade");
+    let version = header(&call.head.headers, "sec-websocket-version");
+    let key = header(&call.head.headers, "sec-websocket-key");
     if call.head.version != Version::HTTP_11
         || !upgrade.eq_ignore_ascii_case("websocket")
         || version != "13"

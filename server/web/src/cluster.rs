@@ -72,7 +72,7 @@ impl Cluster {
     pub(crate) fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Self> {
         let client = OwnClient::new(&home, PATIENCE)?;
         home.watch_brokers();
-        let (metadata, pages) = (home.node.metadata.state(), page::Pages::new());
+        let metadata = home.node.metadata.state();
         let encoded_bytes_max = ENCODED_FACTOR * u64::from(home.node.config.in_flight_bytes_max);
         Ok(Self {
             encoded: encoded::EncodedRecords::new(metrics.unsent_record_bytes.clone(), encoded_bytes_max),
@@ -83,7 +83,7 @@ impl Cluster {
             metadata,
             client,
             producers: write::Producers::default(),
-            pages,
+            pages: page::Pages::new(),
             watchers: Shares::new(jobs::WATCHERS_MAX),
             wakeups: Shares::new(0),
         })
@@ -181,7 +181,8 @@ impl Cluster {
     /// Checks that this broker hears from the leader of each partition. If it leads one itself, it must hear from a
     /// majority of the voters: an idle leader that is cut off does not notice its successor.
     pub(crate) fn reaches(&self, topic: &Topic) -> bool {
-        let (current, down) = (self.metadata.borrow().topic(topic.id).cloned(), self.home.down.borrow().clone());
+        let current = self.metadata.borrow().topic(topic.id).cloned();
+        let down = self.home.down.borrow().clone();
         partitions(current.as_deref().unwrap_or(topic)).all(|number| {
             let identity = LogIdentity { topic_id: topic.id, partition: PartitionId::new(number) };
             let has_majority = || down.is_empty() || self.node().keeps_majority(identity, |id| down.contains(&id));
@@ -191,7 +192,8 @@ impl Cluster {
 
     /// Returns a random partition that has a leader.
     pub(crate) fn any_led_partition(&self, topic: &Topic) -> Option<u32> {
-        let (first, count) = (fastrand::u32(partitions(topic)), partitions(topic).end);
+        let first = fastrand::u32(partitions(topic));
+        let count = partitions(topic).end;
         (first..count).chain(0..first).find(|partition| self.leader(topic, *partition).is_ok())
     }
 
@@ -242,7 +244,8 @@ impl Cluster {
             return group.read_barrier().await.map_err(unavailable);
         }
         let call = self.client.ask(leader, admin_client::DESCRIBE_CLUSTER, v1::DescribeClusterRequest {});
-        let (version, mut metadata) = (call.await.map_err(unavailable)?.metadata_version, self.metadata.clone());
+        let version = call.await.map_err(unavailable)?.metadata_version;
+        let mut metadata = self.metadata.clone();
         metadata.wait_for(|state| state.metadata_version().get() >= version).await.map(drop).map_err(unavailable)
     }
 }
@@ -280,7 +283,9 @@ fn partitions(topic: &Topic) -> std::ops::Range<u32> {
 }
 
 fn check_partition(topic: &Topic, partition: Option<u32>) -> Result<()> {
-    let (name, count, partition) = (&topic.name, partitions(topic).end, partition.unwrap_or(0));
+    let name = &topic.name;
+    let count = partitions(topic).end;
+    let partition = partition.unwrap_or(0);
     ensure!(
         partition < count,
         404,

@@ -63,7 +63,8 @@ impl Cursor {
     pub(crate) fn parse(text: &str) -> Result<Arc<Self>> {
         let read = || {
             let bytes = unsealed(CURSOR, text)?;
-            let (mut rest, mut offsets) = (&bytes[..], Vec::new());
+            let mut rest = &bytes[..];
+            let mut offsets = Vec::new();
             let topic = decode_varint(&mut rest).ok()?;
             while !rest.is_empty() {
                 offsets.push(decode_varint(&mut rest).ok()?);
@@ -132,8 +133,10 @@ impl Receipt {
             let bytes = unsealed(RECEIPT, text)?;
             let mut rest = &bytes[..];
             let mut number = || decode_varint(&mut rest).ok();
-            let (queue_number, partition) = (number()?.try_into().ok()?, number()?.try_into().ok()?);
-            let (offset, lock_id) = (number()?, number()?);
+            let queue_number = number()?.try_into().ok()?;
+            let partition = number()?.try_into().ok()?;
+            let offset = number()?;
+            let lock_id = number()?;
             let (queue, member) = str::from_utf8(rest).ok()?.split_once('/')?;
             Some(Self { queue: queue.into(), queue_number, member: member.into(), partition, offset, lock_id })
         };
@@ -170,7 +173,8 @@ fn folded(topic: TopicId) -> u64 {
 }
 
 fn sealed(prefix: &str, first: u64, numbers: &[u64], rest: &str) -> String {
-    let (mut bytes, mut text) = (Vec::with_capacity(64), prefix.to_owned());
+    let mut bytes = Vec::with_capacity(64);
+    let mut text = prefix.to_owned();
     [first].iter().chain(numbers).for_each(|number| encode_varint(*number, &mut bytes));
     bytes.extend_from_slice(rest.as_bytes());
     bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());

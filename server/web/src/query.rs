@@ -47,8 +47,9 @@ impl Query {
 
     pub(crate) fn number(&mut self, name: &'static str, range: RangeInclusive<u32>) -> Result<Option<u32>> {
         let Some(text) = self.text(name)? else { return Ok(None) };
-        let (number, min, max) =
-            (text.parse().ok().filter(|number| range.contains(number)), range.start(), range.end());
+        let number = text.parse().ok().filter(|number| range.contains(number));
+        let min = range.start();
+        let max = range.end();
         ensure!(number.is_some(), "{name} must be a whole number from {min} to {max}");
         Ok(number)
     }

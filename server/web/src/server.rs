@@ -65,8 +65,8 @@ pub fn start(
     services: Routes,
     signpost: Signpost,
 ) -> (Running, Option<HttpApi>) {
-    let ((home, running), metrics) =
-        (Home::new(node, queues, connector, services), Metrics::registered(&node.plane.metrics).into());
+    let (home, running) = Home::new(node, queues, connector, services);
+    let metrics = Metrics::registered(&node.plane.metrics).into();
     let server = Arc::new(Server {
         home: Arc::clone(&home),
         metrics,
@@ -76,7 +76,8 @@ pub fn start(
         refused_pages: Attempts::default(),
     });
     let http_api = node.config.http_api.then(|| {
-        let (weak, gate) = (Arc::downgrade(&server), Arc::clone(&node.plane.gate));
+        let weak = Arc::downgrade(&server);
+        let gate = Arc::clone(&node.plane.gate);
         node.plane.listeners.register(Arc::new(HttpListener(weak.clone())));
         HttpApi(Arc::new(move |request| http2::serve(&weak, &gate, request)))
     });
@@ -92,7 +93,8 @@ pub fn start(
 
 impl Server {
     async fn respond(&self, origin: &Origin, request: Request<Body>) -> Reply {
-        let ((head, body), gate) = (request.into_parts(), &self.home.node.plane.gate);
+        let (head, body) = request.into_parts();
+        let gate = &self.home.node.plane.gate;
         let forwarded = proxies::forwarded(&gate.config, origin, &head.headers);
         let origin = forwarded.as_deref().unwrap_or(origin);
         let mut body = RequestBody::new(body);

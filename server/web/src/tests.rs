@@ -16,10 +16,12 @@ const RECEIPT: &str = "r_AQKsAoCAgIAQZW1haWxzL2h0dHA6YS9iKZXXvw";
 /// Callers keep these texts across an upgrade.
 #[test]
 fn cursors_and_receipts_keep_their_text() {
-    let (topic, offsets) = (TopicId::new(*b"0123456789abcdef"), vec![0, 300, u64::MAX]);
+    let topic = TopicId::new(*b"0123456789abcdef");
+    let offsets = vec![0, 300, u64::MAX];
     assert!(Cursor::parse(CURSOR).is_ok_and(|cursor| cursor.is_of(topic) && cursor.offsets == offsets));
     assert_eq!(Cursor::new(topic, offsets).text(), CURSOR);
-    let (queue, member) = ("emails".into(), "http:a/b".into());
+    let queue = "emails".into();
+    let member = "http:a/b".into();
     let receipt = Receipt { queue, queue_number: 1, member, partition: 2, offset: 300, lock_id: 1 << 32 };
     assert_eq!(receipt.text(), RECEIPT);
     assert_eq!(Receipt::parse(RECEIPT).unwrap(), receipt);
@@ -28,7 +30,8 @@ fn cursors_and_receipts_keep_their_text() {
 #[test]
 fn a_damaged_cursor_or_receipt_is_refused() {
     for_seeds(|random| {
-        let (cursor, receipt) = (mutated(CURSOR, random), mutated(RECEIPT, random));
+        let cursor = mutated(CURSOR, random);
+        let receipt = mutated(RECEIPT, random);
         assert_eq!(Cursor::parse(&cursor).is_ok(), cursor == CURSOR, "{cursor}");
         assert_eq!(Receipt::parse(&receipt).is_ok(), receipt == RECEIPT, "{receipt}");
     });
@@ -58,13 +61,19 @@ fn a_record_of_any_bytes_is_one_line_of_json_that_reads_back() {
             1 => Some(Bytes::from(mutated("null", random))),
             _ => Some((0..random.u8(..9)).map(|_| random.u8(..)).collect()),
         });
-        let (name, partition, timestamp, mut line) = (mutated("h", random), random.u32(..), random.i64(..), Vec::new());
+        let name = mutated("h", random);
+        let partition = random.u32(..);
+        let timestamp = random.i64(..);
+        let mut line = Vec::new();
         let headers: Headers = (0..2).map(|_| RecordHeader { key: &name, value: header.as_deref() }).collect();
-        let (offset, headers) = (Offset::ZERO, headers.iter());
+        let offset = Offset::ZERO;
+        let headers = headers.iter();
         let view = RecordView { offset, timestamp, key: key.as_deref(), value: value.as_deref(), headers };
         record_json::write(&TopicName::new("t").unwrap(), partition, &view, &mut line);
         assert!(!str::from_utf8(&line).unwrap().contains(['\n', '\r', '\0']));
-        let (partition, timestamp_ms, headers) = (Some(partition), Some(timestamp), vec![(name, header); 2]);
+        let partition = Some(partition);
+        let timestamp_ms = Some(timestamp);
+        let headers = vec![(name, header); 2];
         let expected = JsonRecord { key, value, partition, timestamp_ms, headers };
         assert_eq!(record_json::read(&line, true, clock), Ok(expected));
     });

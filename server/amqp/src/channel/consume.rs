@@ -117,7 +117,8 @@ impl Channel {
         if sources.iter().any(|id| self.sources.get(id).is_some_and(|source| source.queue.auto_delete)) {
             self.settled().await?;
         }
-        let (mut leases, mut abandoned) = (Vec::new(), Vec::new());
+        let mut leases = Vec::new();
+        let mut abandoned = Vec::new();
         for id in sources {
             let Some(source) = self.sources.get_mut(&id) else { continue };
             let _ = source.poll_settled(&mut no_wait());
@@ -159,7 +160,9 @@ impl Channel {
         self.barrier().await?;
         let (queue, permits) = self.readable(access, name).await?;
         self.hub.queues.touch(&queue).await?;
-        let (began, frame_max, mut used) = (Instant::now(), self.session.outbox.frame_max, None);
+        let began = Instant::now();
+        let frame_max = self.session.outbox.frame_max;
+        let mut used = None;
         while let (ready @ 1.., _) = self.hub.storage.counts(&queue).await?
             && (used.is_none() || began.elapsed() < ARRIVAL_TIMEOUT)
         {
@@ -317,17 +320,14 @@ impl Channel {
     }
 
     /// Sends a message to the client. `left` is what `basic.get` reports as ready.
-    fn hand_over(
-        &mut self,
-        id: u64,
-        Delivery { mut message, is_redelivered, lock }: Delivery,
-        no_ack: bool,
-        left: u64,
-    ) {
+    fn hand_over(&mut self, id: u64, delivery: Delivery, no_ack: bool, left: u64) {
+        let Delivery { mut message, is_redelivered: redelivered, lock } = delivery;
         let Some(source) = self.sources.get_mut(&id) else { return };
-        (self.last_tag, self.last_served) = (self.last_tag + 1, id);
-        let (exchange, key) = (std::mem::take(&mut message.exchange), Short(std::mem::take(&mut message.key)));
-        let (tag, redelivered) = (self.last_tag, is_redelivered);
+        self.last_tag += 1;
+        self.last_served = id;
+        let exchange = std::mem::take(&mut message.exchange);
+        let key = Short(std::mem::take(&mut message.key));
+        let tag = self.last_tag;
         let method = match source.consumer() {
             Some(consumer) => Method::Deliver { consumer: consumer.tag.clone(), tag, redelivered, exchange, key },
             None => Method::GetOk { tag, redelivered, exchange, key, messages: left.try_into().unwrap_or(u32::MAX) },

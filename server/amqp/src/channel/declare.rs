@@ -40,7 +40,8 @@ impl Channel {
         self.hub.log.catch_up().await?;
         let (binding, is_added, answer) = match method {
             Method::ExchangeDeclare { name, kind, passive, durable, auto_delete, internal, no_wait, arguments } => {
-                let (named, arguments) = (self.session.named(Kind::Exchange, name), arguments.bytes().to_vec());
+                let named = self.session.named(Kind::Exchange, name);
+                let arguments = arguments.bytes().to_vec();
                 let wanted = Entry { exchange_type: kind, durable, auto_delete, internal, arguments, ..named };
                 self.declare_exchange(&self.in_host(access), wanted, passive).await?;
                 return Ok((no_wait, Method::ExchangeDeclareOk));
@@ -50,7 +51,8 @@ impl Channel {
                 return Ok((no_wait, Method::ExchangeDeleteOk));
             }
             Method::QueueDeclare { name, passive, durable, exclusive, auto_delete, no_wait, arguments } => {
-                let (named, arguments) = (self.session.named(Kind::Queue, name), arguments.bytes().to_vec());
+                let named = self.session.named(Kind::Queue, name);
+                let arguments = arguments.bytes().to_vec();
                 let wanted = Entry { durable, exclusive, auto_delete, arguments, ..named };
                 return Ok((no_wait, self.declare_queue(access, wanted, passive).await?));
             }

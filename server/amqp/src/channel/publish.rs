@@ -183,7 +183,8 @@ impl Channel {
     }
 
     pub(super) fn return_unroutable(&self, message: &Message) {
-        let (exchange, key) = (message.exchange.clone(), Short(message.key.clone()));
+        let exchange = message.exchange.clone();
+        let key = Short(message.key.clone());
         let method = Method::Return { code: 312, text: "NO_ROUTE".to_owned(), exchange, key };
         self.session.outbox.send(self.number, &method, Some(message));
     }
@@ -281,7 +282,9 @@ impl Channel {
 
     /// Checks the properties that the broker acts on, and fills in the address for a direct reply.
     fn check_properties(&self, message: &mut Message) -> Result<()> {
-        let (properties, rights, text) = (message.properties(), &self.session.rights, String::from_utf8_lossy);
+        let properties = message.properties();
+        let rights = &self.session.rights;
+        let text = String::from_utf8_lossy;
         if let Some(named) = properties[Property::UserId].map(text) {
             let user = rights.user.as_ref().map_or(&*rights.login, |user| user.as_str());
             ensure!(
@@ -296,7 +299,8 @@ impl Channel {
         let mut copies = 0;
         for (name, keys) in properties.headers().filter(|(name, _)| matches!(*name, b"CC" | b"BCC")) {
             copies += keys.items().count();
-            let (name, is_valid) = (text(name), keys.0 == b'A' && copies <= COPIES_MAX);
+            let name = text(name);
+            let is_valid = keys.0 == b'A' && copies <= COPIES_MAX;
             ensure!(is_valid, PreconditionFailed, "the header {name} must be an array of at most {COPIES_MAX} keys");
         }
         if properties[Property::ReplyTo] == Some(REPLY_TO.as_bytes()) {

@@ -261,7 +261,8 @@ impl Source {
     }
 
     fn send_verdict(&mut self, verdict: Verdict) {
-        let (mut jobs, mut items) = (Vec::new(), Vec::new());
+        let mut jobs = Vec::new();
+        let mut items = Vec::new();
         for lock in std::mem::take(&mut self.decided[verdict as usize]) {
             match lock {
                 Lock::Stored(job) => jobs.push(job),
@@ -306,7 +307,8 @@ impl Verdict {
 
 impl Delivery {
     fn of(queue: &Declared, job: Job, record: v1::Record, frame_max: usize) -> Self {
-        let (mut message, earlier) = (Message::of_record(record, &queue.name, frame_max), job.delivery_count() - 1);
+        let mut message = Message::of_record(record, &queue.name, frame_max);
+        let earlier = job.delivery_count() - 1;
         if earlier > 0 && queue.own_options.counts_deliveries {
             message.set_header("x-delivery-count", Some(Value(b'l', &i64::from(earlier).to_be_bytes())));
         }

@@ -61,7 +61,8 @@ impl Channel {
             Box::pin(self.await_topology()).await?;
         }
         let Transaction { messages: mut routed, settlements, charge: _charge, .. } = self.take_transaction()?;
-        let (mut jobs, mut later) = (BTreeMap::<u64, Vec<Job>>::new(), Vec::new());
+        let mut jobs = BTreeMap::<u64, Vec<Job>>::new();
+        let mut later = Vec::new();
         for (tag, Unacked { source, lock, since }, verdict) in settlements {
             match (lock, self.sources.get_mut(&source)) {
                 (Lock::Stored(job), Some(from)) if verdict == Verdict::Ack && !from.has_ended() => {

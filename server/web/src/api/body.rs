@@ -48,7 +48,8 @@ impl Call<'_> {
         let is_form = header(&self.head.headers, "content-type").starts_with("multipart/form-data");
         ensure!(!is_form, 415, InvalidRequest, "the body is a form; to send a file, use curl --data-binary @FILE");
         let RequestBody { unread: Some(body), is_begun, budget } = &mut self.body else { return Ok(Bytes::new()) };
-        let (deadline, mut bytes) = (Instant::now() + self.api.cluster.node().config.request_timeout, Vec::new());
+        let deadline = Instant::now() + self.api.cluster.node().config.request_timeout;
+        let mut bytes = Vec::new();
         loop {
             let fits = body.size_hint().lower().saturating_add(bytes.len() as u64) <= bytes_max as u64;
             ensure!(fits, 413, BatchTooLarge, "the body is above this call's limit of {bytes_max} bytes");

@@ -21,8 +21,8 @@ pub(crate) fn check(gate: &Gate, head: &Parts) -> Result<()> {
     if File::at(head).is_some_and(File::is_module) {
         return Ok(());
     }
-    let [origin, host, site, mode] =
-        ["origin", "host", "sec-fetch-site", "sec-fetch-mode"].map(|it| header(&head.headers, it));
+
+    let origin = header(&head.headers, "origin");
     if head.headers.contains_key(name::ORIGIN) {
         ensure!(
             is_listed(gate, origin) || is_of_library(head, origin),
@@ -32,12 +32,14 @@ pub(crate) fn check(gate: &Gate, head: &Parts) -> Result<()> {
         );
     } else {
         // An image or a script names no origin.
+        let site = header(&head.headers, "sec-fetch-site");
+        let mode = header(&head.headers, "sec-fetch-mode");
         let is_embedded =
             matches!(site, "cross-site" | "same-site") && (mode != "navigate" || head.method != Method::GET);
         ensure!(!is_embedded, 403, ClusterAuthorizationFailed, "a page of another site must name its origin");
     }
     // A site can point its own name at the broker's address, and is then not another origin.
-    let host = head.uri.host().unwrap_or(host);
+    let host = head.uri.host().unwrap_or_else(|| header(&head.headers, "host"));
     let is_allowed =
         is_allowed_host(host, &gate.config.console_allowed_hosts) || gate.requirement() == Requirement::Login;
     ensure!(

@@ -71,7 +71,8 @@ pub(super) async fn submit(mut call: Call<'_>) -> Result<Reply> {
 }
 
 pub(super) async fn status(mut call: Call<'_>) -> Result<Reply> {
-    let (task, wait) = (call.names.join("/").parse::<TaskId>().map_err(invalid)?, call.query.wait()?);
+    let task = call.names.join("/").parse::<TaskId>().map_err(invalid)?;
+    let wait = call.query.wait()?;
     call.no_body().await?;
     let permit = call.rights.full()?.permit(queue_name(&task.queue)?)?;
     let (_, topic) = call.api.cluster.queue_with(&permit, task.partition, None).await?;
@@ -82,9 +83,11 @@ pub(super) async fn status(mut call: Call<'_>) -> Result<Reply> {
 }
 
 pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
-    let (max, wait) = (call.query.number("max", 1..=JOBS_MAX)?.unwrap_or(1), call.query.wait()?.unwrap_or_default());
+    let max = call.query.number("max", 1..=JOBS_MAX)?.unwrap_or(1);
+    let wait = call.query.wait()?.unwrap_or_default();
     call.no_body().await?;
-    let (rights, cluster) = (&call.rights, &call.api.cluster);
+    let rights = &call.rights;
+    let cluster = &call.api.cluster;
     let mut permit = rights.full()?.permit::<ReadGroup>(queue_name(&call.names[0])?)?;
     let (queue, topic) = cluster.queue(&permit).await?;
     let mut of_topic = on_topic::<ReadTopic>(rights.full()?, &topic.name)?;
@@ -100,9 +103,11 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
     let jobs = unless(revoked, cluster.receive(receiver.clone())).await?;
     let mut lines = Vec::new();
     for job in jobs {
-        let (receipt, v1::DeliveredRecord { partition, record, lock_ms, attempt, .. }) = (receiver.receipt(&job), job);
+        let receipt = receiver.receipt(&job);
+        let v1::DeliveredRecord { partition, record, lock_ms, attempt, .. } = job;
         write_record(&receiver.topic.name, partition, &record.unwrap_or_default(), &mut lines);
-        let (task, receipt) = (receipt.task(), receipt.text());
+        let task = receipt.task();
+        let receipt = receipt.text();
         let _ = writeln!(lines, r#","task":"{task}","attempt":{attempt},"lock_ms":{lock_ms},"receipt":"{receipt}"}}"#);
     }
     rights.charge(Rate::FetchBytes, lines.len());
@@ -116,7 +121,8 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
 }
 
 pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {
-    let (receipt, cluster) = (Receipt::parse(&call.names[0])?, &call.api.cluster);
+    let receipt = Receipt::parse(&call.names[0])?;
+    let cluster = &call.api.cluster;
     let permit = call.rights.full()?.permit::<ReadGroup>(queue_name(&receipt.queue)?)?;
     let (queue, topic) = cluster.queue_with(&permit, receipt.partition, Some(receipt.queue_number)).await?;
     let of_topic = on_topic::<ReadTopic>(call.rights.full()?, &topic.name)?;
@@ -126,7 +132,8 @@ pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {
     let outcome = outcome(&mut call).await?;
     call.rights.confirm(&permit)?;
     call.rights.confirm(&of_topic)?;
-    let (is_renewal, task) = (matches!(outcome, Outcome::Renew(_)), receipt.task());
+    let is_renewal = matches!(outcome, Outcome::Renew(_));
+    let task = receipt.task();
     let permits = MemberPermits { queue: permit, topic: of_topic };
     let answer = match cluster.settle(&permits, &topic, &receipt, outcome).await {
         Ok(is_cancelled) if is_renewal => json!({ "task": task, "cancelled": is_cancelled }),

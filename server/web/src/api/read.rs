@@ -145,10 +145,13 @@ async fn latest(call: &mut Call<'_>, wanted: &Wanted, count: u32, before: Option
 
 /// Returns the first records that the log has now, and their topic.
 async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<(Page, Arc<Topic>)> {
-    let (Wanted { topic, selection, start, .. }, cluster, retries) = (wanted, &call.api.cluster, Retries::new());
+    let Wanted { topic, selection, start, .. } = wanted;
+    let cluster = &call.api.cluster;
+    let retries = Retries::new();
     let permit = call.rights.read(topic, selection, false)?;
     call.rights.admit(Rate::FetchBytes, 0).await?;
-    let (bytes_max, mut room) = (call.rights.page_bytes_max(), PageRoom::default());
+    let bytes_max = call.rights.page_bytes_max();
+    let mut room = PageRoom::default();
     let mut records = Vec::new();
     let mut bytes = 0;
     let mut take = |_, json: Bytes, _: &[u64]| {

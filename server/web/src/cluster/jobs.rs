@@ -67,16 +67,22 @@ type Jobs = Result<Vec<v1::DeliveredRecord>>;
 
 impl Receiver {
     pub(crate) fn receipt(&self, job: &v1::DeliveredRecord) -> Receipt {
-        let (queue, queue_number, member) = (self.queue.name.to_string(), self.queue.number.get(), self.member.clone());
-        let offset = job.record.as_ref().map_or(0, |record| record.offset);
-        Receipt { queue, queue_number, member, partition: job.partition, offset, lock_id: job.lock_id }
+        Receipt {
+            queue: self.queue.name.to_string(),
+            queue_number: self.queue.number.get(),
+            member: self.member.clone(),
+            partition: job.partition,
+            offset: job.record.as_ref().map_or(0, |record| record.offset),
+            lock_id: job.lock_id,
+        }
     }
 }
 
 impl Cluster {
     /// Locks jobs. Returns none only if all partitions have none. If the caller leaves, releases what it has locked.
     pub(crate) async fn receive(self: &Arc<Self>, receiver: Receiver) -> Jobs {
-        let (cluster, (mut caller, answer)) = (Arc::clone(self), oneshot::channel());
+        let cluster = Arc::clone(self);
+        let (mut caller, answer) = oneshot::channel();
         let (take, taken) = oneshot::channel();
         // A task, because a leader may lock jobs for a request whose caller has just left.
         self.home.spawn_for_client(async move {
@@ -88,7 +94,9 @@ impl Cluster {
             }
             let Ok((_, topic)) = cluster.find_queue(&receiver.queue.name).await else { return };
             for receipt in receipts {
-                let (topic, own, release) = (Arc::clone(&topic), Arc::clone(&cluster), v1::Release::default());
+                let topic = Arc::clone(&topic);
+                let own = Arc::clone(&cluster);
+                let release = v1::Release::default();
                 let permits = receiver.permits.clone();
                 // If this fails, the lock ends by its time.
                 let release =
@@ -104,13 +112,17 @@ impl Cluster {
 
     async fn lock(&self, receiver: &Receiver, caller: &mut oneshot::Sender<Jobs>) -> Jobs {
         let &Receiver { ref queue, member: ref member_id, max, deadline, .. } = receiver;
-        let (mut members, mut jobs, mut turn) = (Vec::<Member>::new(), Vec::new(), None);
+        let mut members = Vec::<Member>::new();
+        let mut jobs = Vec::new();
+        let mut turn = None;
         loop {
             let (current, topic) = self.find_queue(&queue.name).await?;
             if current.number != queue.number {
                 return Err(unavailable("the queue was deleted and created again"));
             }
-            let (mut leaders, mut failure, began) = (self.leaders(&topic), None, Instant::now());
+            let mut leaders = self.leaders(&topic);
+            let mut failure = None;
+            let began = Instant::now();
             members.retain(|member| leaders.contains(&member.broker));
             // No partition waits for the backlog of another.
             fastrand::shuffle(&mut leaders);
@@ -164,7 +176,9 @@ impl Cluster {
         receipt: &Receipt,
         outcome: Outcome,
     ) -> Result<bool> {
-        let (&Receipt { partition, offset, lock_id, .. }, retries, mut is_sent) = (receipt, Retries::new(), false);
+        let &Receipt { partition, offset, lock_id, .. } = receipt;
+        let retries = Retries::new();
+        let mut is_sent = false;
         check_partition(topic, Some(partition))?;
         let item = v1::Settlement { partition, offset, lock_id, outcome: Some(outcome), ..Default::default() };
         loop {
@@ -223,7 +237,8 @@ impl Cluster {
 
     /// Waits without streams for a turn to watch a queue. Returns `None` if the call should ask once without a turn.
     async fn turn(&self, queue: &Queue, members: &mut Vec<Member>) -> Option<OwnedSemaphorePermit> {
-        let [turns, wakeups] = [&self.watchers, &self.wakeups].map(|shares| shares.of(queue.name.to_string()));
+        let turns = self.watchers.of(queue.name.to_string());
+        let wakeups = self.wakeups.of(queue.name.to_string());
         members.retain(|_| turns.available_permits() > 0);
         // The call has just found no job, so unused wake-ups are outdated.
         wakeups.forget_permits(usize::MAX);
@@ -242,13 +257,11 @@ impl Cluster {
         let (requests, receiver) = mpsc::unbounded_channel();
         let responses = self.client.consume(permits, &address, receiver);
         let member = Member { broker, requests, responses, may_have_jobs: true, served_partitions: 0 };
-        let (queue, member_id, client_id, bytes_max) =
-            (permits.queue.target().to_string(), member_id.into(), "HTTP API".into(), JOBS_BYTES_MAX);
         member.send(Step::Open(v1::ConsumeOpen {
-            queue,
-            member_id,
-            client_id,
-            bytes_max,
+            queue: permits.queue.target().to_string(),
+            member_id: member_id.into(),
+            client_id: "HTTP API".into(),
+            bytes_max: JOBS_BYTES_MAX,
             detached: true,
             ..Default::default()
         }));

@@ -90,7 +90,8 @@ impl Cluster {
         start: &Start,
         partition: Option<u32>,
     ) -> Result<(Range, Option<Failure>)> {
-        let (retries, name) = (Retries::new(), &permit.target().name);
+        let retries = Retries::new();
+        let name = &permit.target().name;
         if let Start::Cursor(cursor) = start {
             self.catch_up_unless(&|state| state.topic_by_name(name).is_none_or(|it| cursor.is_of(it.id))).await?;
         }
@@ -212,7 +213,8 @@ impl Cluster {
         let mut all = vec![None::<Listed>; topic.partitions.len()];
         let selector = TopicSelector::Id(topic.id);
         for leader in self.leaders(topic) {
-            let (mut request, mut slots) = (v1::ListOffsetsRequest::default(), Vec::new());
+            let mut request = v1::ListOffsetsRequest::default();
+            let mut slots = Vec::new();
             request.set_isolation_level(isolation);
             for partition in partitions(topic).filter(|partition| self.leader(topic, *partition).ok() == Some(leader)) {
                 for &place in &places {
@@ -259,7 +261,10 @@ fn resolve(
     offsets: &[Bounds],
     trusts_end: bool,
 ) -> Result<(Range, Option<Failure>)> {
-    let (name, mut positions, mut ends, mut gap) = (&topic.name, Vec::new(), Vec::new(), None);
+    let name = &topic.name;
+    let mut positions = Vec::new();
+    let mut ends = Vec::new();
+    let mut gap = None;
     for (partition, &Bounds { first, stable, end, anchor, .. }) in (0..).zip(offsets) {
         let position = match start {
             _ if only.is_some_and(|only| only != partition) => stable,

@@ -89,13 +89,12 @@ pub(crate) struct History {
 
 impl Pages {
     pub(super) fn new() -> Self {
-        let (subjects, full) = (Shares::new(1), Arc::new(Semaphore::new(FULL_PAGES_MAX)));
         Self {
             reads: Semaphore::new(READS_MAX),
             backward_reads: Semaphore::new(BACKWARD_READS_MAX),
             cold_reads: Semaphore::new(COLD_READS_MAX),
-            subjects,
-            full,
+            subjects: Shares::new(1),
+            full: Arc::new(Semaphore::new(FULL_PAGES_MAX)),
         }
     }
 
@@ -302,7 +301,8 @@ impl Cluster {
 /// Returns the ends to read up to: that of a random partition, and then all. A caller that is slower than one partition
 /// would otherwise never see the others.
 fn rounds(range: &Range) -> Vec<Vec<u64>> {
-    let (mut first, ends) = (range.cursor.offsets.clone(), range.end.offsets.clone());
+    let mut first = range.cursor.offsets.clone();
+    let ends = range.end.offsets.clone();
     let unread: Vec<usize> = (0..first.len()).filter(|partition| first[*partition] < ends[*partition]).collect();
     let Some(&partition) = fastrand::choice(&unread).filter(|_| unread.len() > 1) else { return vec![ends] };
     first[partition] = ends[partition];

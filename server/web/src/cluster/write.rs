@@ -116,7 +116,8 @@ impl<'a> Writer<'a> {
 
     /// Checks that the topic accepts a caller's record.
     pub(crate) fn check(&self, record: &JsonRecord) -> Result<()> {
-        let (limits, name) = (&self.limits, &self.topic.name);
+        let limits = &self.limits;
+        let name = &self.topic.name;
         ensure!(!self.topic.internal, 400, InvalidTopic, "the topic is internal: clients may only read it");
         ensure!(
             record.key.is_some() || !limits.keys_required,
@@ -141,11 +142,11 @@ impl<'a> Writer<'a> {
         {
             return Ok(());
         }
-        let (key, value, headers) = (record.key.as_deref(), record.value.as_deref(), &headers_of(record));
-        let (timestamp, mut batch) = (
-            record.timestamp_ms.unwrap_or_else(|| self.node.clock().now_ms()),
-            BatchBuilder::new(Compression::None).batch_bytes_max(u32::MAX / 2),
-        );
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
+        let headers = &headers_of(record);
+        let timestamp = record.timestamp_ms.unwrap_or_else(|| self.node.clock().now_ms());
+        let mut batch = BatchBuilder::new(Compression::None).batch_bytes_max(u32::MAX / 2);
         batch.push(&NewRecord { timestamp, key, value, headers }).map_err(invalid)?;
         validate_produced(batch.finish().map_err(invalid)?, limits).map(drop).map_err(|error| match error {
             ProduceError::TooLarge { batch_bytes, batch_bytes_max: max } => {

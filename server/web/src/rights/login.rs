@@ -56,7 +56,8 @@ impl Logins {
 
     /// Returns the rights of a request. `ticket` is from its address.
     pub(crate) async fn identify(&self, headers: &HeaderMap, ticket: Option<&str>, from: From<'_>) -> Result<Rights> {
-        let (gate, (origin, call)) = (&self.gate, from);
+        let (origin, call) = from;
+        let gate = &self.gate;
         if gate.config.tls == TlsMode::Required && !origin.is_encrypted {
             return Err(self.refuse(from, "this broker requires TLS: use https://"));
         }
@@ -115,7 +116,8 @@ impl Logins {
     }
 
     async fn basic(&self, encoded: &str, from: From<'_>) -> Result<Authenticated> {
-        let (gate, (origin, call)) = (&self.gate, from);
+        let (origin, call) = from;
+        let gate = &self.gate;
         let identify = |token: Option<&str>| Ok(gate.authenticate(token, origin, call, false)?);
         let decoded = Secret::new(String::from_utf8_lossy(&BASE64.decode(encoded).unwrap_or_default()));
         let (user, password) = decoded.expose().split_once(':').unwrap_or_default();

@@ -150,14 +150,16 @@ impl WriteRates {
     /// Counts the records of a caller that has a ticket.
     pub(crate) fn take(&self, rights: &Rights, records: usize) -> Result<()> {
         let Some(visitor) = rights.visitor() else { return Ok(()) };
-        let (records, second) = (u32::try_from(records).unwrap_or(u32::MAX), Duration::from_secs(1));
+        let records = u32::try_from(records).unwrap_or(u32::MAX);
+        let second = Duration::from_secs(1);
         ensure!(
             records <= WRITES_PER_SECOND,
             413,
             InvalidRequest,
             "a ticket writes at most {WRITES_PER_SECOND} records at once"
         );
-        let (now, mut subjects) = (Instant::now(), self.0.lock());
+        let now = Instant::now();
+        let mut subjects = self.0.lock();
         if subjects.len() == subjects.capacity() {
             subjects.retain(|_, spent_until| *spent_until > now);
         }

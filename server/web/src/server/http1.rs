@@ -83,7 +83,8 @@ async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Opt
     let stream = Connection { stream, end: exchange.input_end.clone() };
     let mut connection =
         http1::Builder::new().max_buf_size(BUFFER_BYTES).serve_connection(TokioIo::new(stream), service);
-    let (mut stopping, mut is_stopping) = (server.home.stopping.subscribe(), false);
+    let mut stopping = server.home.stopping.subscribe();
+    let mut is_stopping = false;
     loop {
         let idle = exchange.idle_since.lock().map(|since| since.elapsed()).unwrap_or_default();
         tokio::select! {
@@ -97,7 +98,8 @@ async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Opt
             () = sleep(IDLE_TIMEOUT.checked_sub(idle).filter(|left| !left.is_zero())?) => {}
         }
     }
-    let (parts, mut reply) = (connection.into_parts(), exchange.last.lock().take()?);
+    let parts = connection.into_parts();
+    let mut reply = exchange.last.lock().take()?;
     let mut stream = parts.io.into_inner().stream;
     let date = jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
     let mut head = format!("{:?} {}\r\ndate: {date}\r\n", reply.version(), reply.status());

@@ -38,8 +38,8 @@ async fn exchange(
     request: Request<Body>,
     mut sender: oneshot::Sender<Response<Body>>,
 ) -> Option<()> {
-    let (_delays_stop, origin) =
-        (server.home.stopping.subscribe(), request.extensions().get::<Caller>()?.origin.clone());
+    let _delays_stop = server.home.stopping.subscribe();
+    let origin = request.extensions().get::<Caller>()?.origin.clone();
     let is_head = request.method() == http::Method::HEAD;
     let (head, content) = tokio::select! {
         reply = server.respond(&origin, request) => reply.into_parts(),
@@ -48,7 +48,8 @@ async fn exchange(
     let Content::Events(mut subscription) = content else {
         return sender.send(Response::from_parts(head, if is_head { Body::empty() } else { whole(content) })).ok();
     };
-    let ((chunks, mut receiver), mut start) = (mpsc::channel::<Bytes>(1), reply::RETRY);
+    let (chunks, mut receiver) = mpsc::channel::<Bytes>(1);
+    let mut start = reply::RETRY;
     let frame = |chunk| Ok::<_, Infallible>(Frame::data(chunk));
     let frames = poll_fn(move |context| receiver.poll_recv(context).map(|chunk| chunk.map(frame)));
     sender.send(Response::from_parts(head, Body::new(StreamBody::new(frames)))).ok()?;

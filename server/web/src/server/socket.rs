@@ -107,7 +107,8 @@ pub(super) async fn serve(
     unread: Vec<u8>,
     rights: Arc<Rights>,
 ) {
-    let (Ok(api), _counted) = (server.started(), Counted::new(&server.metrics.sockets)) else { return };
+    let Ok(api) = server.started() else { return };
+    let _counted = Counted::new(&server.metrics.sockets);
     // The buffers never shrink, and are 128 KiB each by default.
     let config = WebSocketConfig::default().read_buffer_size(2048).write_buffer_size(FRAME_BYTES_MAX);
     let bytes_max = Some(if rights.ticket.is_some() { 2 * WRITE_BYTES_MAX } else { MESSAGE_BYTES_MAX });
@@ -116,14 +117,14 @@ pub(super) async fn serve(
         Box::pin(Socket::from_partially_read(stream, unread, Role::Server, Some(config))).await.split();
     let output = Arc::new(Output::new(Arc::clone(&server), origin, sink));
     // The first rights count the socket for its subject, so they outlast a renewal of the ticket.
-    let (current, writes) = (watch::Sender::new(Arc::clone(&rights)), Arc::new(Semaphore::new(WRITES_MAX as usize)));
+    let current = watch::Sender::new(Arc::clone(&rights));
     let mut session = Session {
         api,
         output,
         rights: current,
         subscriptions: Vec::new(),
         opening: Vec::new(),
-        writes,
+        writes: Arc::new(Semaphore::new(WRITES_MAX as usize)),
         idempotent: HashMap::new(),
         wills: Vec::new(),
         invalid_code: CloseCode::Protocol,
@@ -286,11 +287,13 @@ impl Session<'_> {
         if self.unsubscribe(id).await {
             self.output.send(vec![message(id, "ok", "", &"{}".into())]).await;
         }
-        let (streams, rights, (opened, is_opening)) =
-            (Arc::clone(&self.api.streams), self.rights.subscribe(), oneshot::channel());
+        let streams = Arc::clone(&self.api.streams);
+        let rights = self.rights.subscribe();
+        let (opened, is_opening) = oneshot::channel();
         self.opening.retain(|(_, opened)| !opened.is_closed());
         self.opening.push((topic, opened));
-        let (output, own_id) = (Arc::clone(&self.output), id.to_owned());
+        let output = Arc::clone(&self.output);
+        let own_id = id.to_owned();
         let task = self.api.cluster.spawn(async move {
             // The box frees the memory of the opening, which an idle subscription would otherwise keep.
             let mut subscription = match Box::pin(streams.subscribe(rights, wanted)).await {

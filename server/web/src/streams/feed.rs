@@ -75,7 +75,8 @@ struct State {
 impl Streams {
     /// Adds a subscriber to the feed of a topic, and extends the range to the first record that the feed will send.
     pub(super) fn attach(self: &Arc<Self>, range: &mut Range, subscriber: &Arc<Subscriber>) -> Attachment {
-        let (topic, mut feeds) = (&range.topic, self.feeds.lock());
+        let topic = &range.topic;
+        let mut feeds = self.feeds.lock();
         let found =
             feeds.iter().find(|it| it.topic.id == topic.id && it.topic.partitions.len() == topic.partitions.len());
         let feed = found.cloned().unwrap_or_else(|| {
@@ -106,9 +107,14 @@ impl Streams {
     }
 
     async fn follow(&self, feed: &Feed) -> Result<Interruption> {
-        let (cluster, from) = (&self.cluster, feed.state.lock().offsets.clone());
-        let (mut metadata, mut reader) = (cluster.metadata.clone(), cluster.reader(&feed.permit, &from, None).await?);
-        let (mut timer, mut ticks, mut unused, mut leaderless) = (interval_at(Instant::now() + TICK, TICK), 0, 0, 0);
+        let cluster = &self.cluster;
+        let from = feed.state.lock().offsets.clone();
+        let mut metadata = cluster.metadata.clone();
+        let mut reader = cluster.reader(&feed.permit, &from, None).await?;
+        let mut timer = interval_at(Instant::now() + TICK, TICK);
+        let mut ticks = 0;
+        let mut unused = 0;
+        let mut leaderless = 0;
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut indexers: Vec<_> =
             (0..).zip(&from).map(|(partition, start)| cluster.keys.indexer(&feed.topic, partition, *start)).collect();
@@ -168,7 +174,8 @@ fn held_event(is_held: bool) -> Arc<Event> {
 
 impl Feed {
     async fn deliver(&self, encoded: &EncodedRecords, batch: &ConsumedBatch, indexer: &mut Indexer<'_>) -> Result<()> {
-        let (records, mut work) = (batch.records().map_err(unreadable)?, 0);
+        let records = batch.records().map_err(unreadable)?;
+        let mut work = 0;
         for record in records.views() {
             let record = record.map_err(unreadable)?;
             indexer.add(&record);

@@ -132,7 +132,8 @@ impl Inbox {
 
     /// Passes the oldest events to `take`, or returns why no more will come.
     pub(super) fn poll(&self, context: &Context<'_>, mut take: impl FnMut(Arc<Event>)) -> Poll<Option<Interruption>> {
-        let (mut state, mut bytes) = (self.0.lock(), 0);
+        let mut state = self.0.lock();
+        let mut bytes = 0;
         if state.events.is_empty() && state.interruption.is_none() {
             state.events.shrink_to(32);
             state.reader = Some(context.waker().clone());

@@ -91,7 +91,9 @@ impl Presence {
         subject: Option<&str>,
         subscriber: &Arc<Subscriber>,
     ) -> Result<Visit> {
-        let (keys, node, mut entries) = (&subscriber.selection.keys, self.cluster.node(), Vec::new());
+        let keys = &subscriber.selection.keys;
+        let node = self.cluster.node();
+        let mut entries = Vec::new();
         ensure!(!keys.is_empty(), "presence needs the key of a room");
         ensure!(
             keys.iter().all(|key| key.len() <= KEY_BYTES_MAX),
@@ -185,15 +187,19 @@ impl Presence {
     }
 
     async fn reconcile(self: Arc<Self>) {
-        let (node, me) = (self.cluster.node(), self.cluster.node().config.node_id);
+        let node = self.cluster.node();
+        let me = node.config.node_id;
         created(node).await;
         while let Err(failure) = self.catch_up().await {
             self.pause_after(&failure).await;
         }
-        let (started, mut last_up, mut last_round) = (Instant::now(), Vec::new(), Instant::now());
+        let started = Instant::now();
+        let mut last_up = Vec::new();
+        let mut last_round = Instant::now();
         loop {
             drop(timeout(INTERVAL, self.entered.notified()).await);
-            let (state, now) = (self.cluster.metadata.borrow().clone(), Instant::now());
+            let state = self.cluster.metadata.borrow().clone();
+            let now = Instant::now();
             let leads =
                 state.topic_by_name(&name()).is_some_and(|topic| self.cluster.leader(topic, 0).ok() == Some(me));
             // After a pause, this broker does not know which others were away.
@@ -227,9 +233,11 @@ impl Presence {
     async fn write(&self, changes: &[(String, bool)]) -> Result<()> {
         let permit = self.permit()?;
         let topic = self.cluster.topic(&permit).await?;
-        let (writer, mut deliveries) = (Writer::new(&self.cluster, &permit, &topic, false).await?, Vec::new());
+        let writer = Writer::new(&self.cluster, &permit, &topic, false).await?;
+        let mut deliveries = Vec::new();
         for (entry, is_present) in changes {
-            let (key, value) = (Some(entry.clone().into()), is_present.then(Bytes::new));
+            let key = Some(entry.clone().into());
+            let value = is_present.then(Bytes::new);
             deliveries.push(writer.send(&JsonRecord { key, value, ..JsonRecord::default() })?);
         }
         for delivery in deliveries {

@@ -121,7 +121,8 @@ impl Rooms {
 
     pub(super) fn leave(&mut self, entry: &str) {
         if let Some(own) = self.own.get_mut(entry) {
-            (own.streams, own.until) = (own.streams - 1, Instant::now() + LINGER);
+            own.streams -= 1;
+            own.until = Instant::now() + LINGER;
         }
     }
 

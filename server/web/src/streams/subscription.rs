@@ -103,10 +103,9 @@ impl Streams {
         } else {
             cluster.locate(&permit, &start, selection.partition).await?
         };
-        let (subscriber, mut visit) = (Arc::new(Subscriber { selection, inbox: Inbox::default() }), None);
-        if has_presence {
-            visit = Some(self.presence.visit(topic, first.subject(), &subscriber).await?);
-        }
+        let subscriber = Arc::new(Subscriber { selection, inbox: Inbox::default() });
+        let visit =
+            if has_presence { Some(self.presence.visit(topic, first.subject(), &subscriber).await?) } else { None };
         let guard = guard(Arc::clone(cluster), rights, permit.clone(), Arc::clone(&subscriber), has_presence);
         let mut subscription = Box::new(Subscription {
             streams: Arc::clone(self),
@@ -184,7 +183,8 @@ impl Subscription {
 
     /// Reads one page of the log, or makes the stream live.
     async fn catch_up(&mut self) -> Result<()> {
-        let (retries, bytes_max) = (Retries::new(), self.rights.page_bytes_max());
+        let retries = Retries::new();
+        let bytes_max = self.rights.page_bytes_max();
         let started = Instant::now();
         while !self.range.is_empty() {
             self.subscriber.inbox.check_open()?;
@@ -229,7 +229,8 @@ impl Subscription {
         if self.subscriber.inbox.is_interrupted() {
             return self.resume().await;
         }
-        (self.is_live, self.skipped_bytes) = (true, None);
+        self.is_live = true;
+        self.skipped_bytes = None;
         self.emit("live", "{}".into());
         Ok(())
     }
@@ -259,9 +260,12 @@ impl Subscription {
 
     async fn resume(&mut self) -> Result<()> {
         self.subscriber.inbox.check_open()?;
-        let (start, partition) = (Start::Cursor(Arc::clone(&self.range.cursor)), self.subscriber.selection.partition);
+        let start = Start::Cursor(Arc::clone(&self.range.cursor));
+        let partition = self.subscriber.selection.partition;
         let (range, gap) = self.streams.cluster.locate(&self.permit, &start, partition).await?;
-        (self.range, self.attachment, self.is_live) = (range, None, false);
+        self.range = range;
+        self.attachment = None;
+        self.is_live = false;
         self.attach(gap);
         Ok(())
     }
