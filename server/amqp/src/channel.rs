@@ -39,7 +39,7 @@ use crate::wire::method::Method;
 use confirms::Confirms;
 use source::{Source, Unacked, Verdict};
 
-/// The commands that run before their acks are sent on together.
+/// The most commands that a channel runs before it passes their acks on to the queues, all together.
 const BATCH: usize = 256;
 
 /// The class and the method of `basic.publish`.
@@ -70,21 +70,22 @@ pub(crate) struct Channel {
     last_served: u64,
     unacked: BTreeMap<u64, Unacked>,
     last_tag: u64,
-    /// The prefetch of later consumers, and that of the whole channel. 0: unlimited.
+    /// The prefetch of each consumer that starts from now on; 0 for no limit.
     prefetch: u16,
+    /// The prefetch that all consumers of the channel share; 0 for no limit.
     shared_prefetch: u16,
-    /// What an empty name of a queue stands for.
+    /// The last queue that the channel has declared. An empty queue name in a method stands for it.
     last_queue: Option<String>,
     signal: Arc<Signal>,
     /// The version of the rights that the sources and `writable` were checked with.
     rights_version: u64,
-    /// Wakes an idle channel, whose consumers must end with their permissions.
+    /// Wakes an idle channel when the rules change, because a consumer must end as soon as it loses its permission.
     rules_changed: Mutex<BoxFuture<'static, ()>>,
-    /// The exchange or the topic that the last message was allowed to go to.
+    /// The permit for the exchange or topic of the last message, kept so that the next message needs no new check.
     writable: Option<Arc<Permit<WriteTopic>>>,
-    /// Whether the rules of the virtual host counted for that.
+    /// Whether the rules of the virtual host were applied to `writable`.
     is_writable_in_host: bool,
-    /// Why the channel gives up messages without confirms that wait for bindings.
+    /// Set if the channel drops messages without confirms that were waiting for bindings. It is logged as the reason.
     drop_reason: Option<&'static str>,
 }
 
@@ -121,10 +122,12 @@ impl Channel {
         if let Some(reason) = self.drop_reason {
             self.log_dropped(&mut inputs, reason);
         }
-        // The connection does not wait for the rest, which may need the leader that is missing.
+        // The connection closes before `finish`, which could wait for the same missing leader that has caused the
+        // fault.
         if let Some(fault) = served.as_ref().err().filter(|fault| !fault.code.is_soft()) {
             self.session.fail(fault.clone());
         }
+
         let finished = Box::pin(self.finish()).await;
         match finished.and(served) {
             Ok(false) => {}
@@ -143,7 +146,8 @@ impl Channel {
         }
     }
 
-    /// Logs the message that has waited in vain, and those behind it. The client may never learn of their loss.
+    /// Logs the loss of the message that was waiting for bindings, and of those behind it. The client may never learn
+    /// of it.
     fn log_dropped(&self, inputs: &mut mpsc::UnboundedReceiver<Input>, reason: &str) {
         let later = std::iter::from_fn(|| inputs.try_recv().ok());
         tracing::warn!(
@@ -170,7 +174,7 @@ impl Channel {
                     Command::Method(method) => match Verdict::of(&method) {
                         Some((tag, is_multiple, verdict)) => (method.id(), self.settle(tag, is_multiple, verdict)),
                         None => {
-                            // The client waits for the answer, and the answer may be large.
+                            // A request ends the batch, because the client waits for the answer, which may be large.
                             count = BATCH;
                             (method.id(), Box::pin(self.request(method)).await)
                         }

@@ -98,6 +98,7 @@ impl Call<'_> {
             self.hub.virtual_hosts.admit(self.rights, host)?;
             self.hub.imports.current_import(host, &fingerprint)?;
         }
+
         match (method, parts.as_slice()) {
             ("GET", ["vhosts"]) => Ok(self.list_virtual_hosts()),
             ("GET", ["vhosts", host]) => self.show_virtual_host(host),
@@ -201,14 +202,15 @@ impl Call<'_> {
 fn parts_of(method: &str, path: &str) -> Result<Vec<String>> {
     let rest = path.strip_prefix("/api/").ok_or_else(|| unknown(method, path))?;
     let mut parts = rest.split_terminator('/').map(decoded).collect::<Result<Vec<_>>>()?;
-    // Flower and rascal do not escape the virtual host `/`. In a deletion, a script may have left a name out.
+    // Flower and rascal do not escape the virtual host `/`, so an empty last part stands for it. A deletion is exempt,
+    // because a script may have left the name out by mistake.
     if let [_, host] = parts.as_mut_slice()
         && host.is_empty()
         && method != "DELETE"
     {
         host.push('/');
     }
-    // The seventh part is the escaped key of a binding.
+    // The seventh part is the escaped key of a binding, which may be longer than a name.
     let are_valid = parts.iter().take(6).all(|part| (1..=NAME_BYTES_MAX).contains(&part.len()));
     ensure!(are_valid, PreconditionFailed, "a name needs 1 to {NAME_BYTES_MAX} bytes; in a path, write / as %2F");
     Ok(parts)

@@ -78,7 +78,8 @@ pub(crate) struct Api {
     write_rates: WriteRates,
     invalid_writes: Attempts,
     pub(crate) failed_wills: Attempts,
-    /// The bytes that large bodies may take. It is apart from the core's budget, which their batches need afterwards.
+    /// One permit for each byte that large bodies may take. It is separate from the broker's budget for batches,
+    /// because a request needs that one while it still holds its body.
     body_bytes: Arc<Semaphore>,
 }
 
@@ -115,6 +116,7 @@ impl Api {
         if let Some(file) = File::at(head) {
             return Ok(if method == "GET" { file.reply() } else { wrong_method("GET") });
         }
+
         let parts: Vec<&str> = head.uri.path().strip_prefix(PATH).unwrap_or_default().split('/').collect();
         let is_path = |path: &str| {
             let mut parts = parts.iter();
@@ -132,6 +134,7 @@ impl Api {
             );
             return Ok(wrong_method(&methods));
         };
+
         let mut query = Query::parse(head.uri.query().unwrap_or_default())?;
         let mut names = Vec::new();
         let ticket = query.text("ticket")?;
@@ -140,10 +143,12 @@ impl Api {
             self.streams.presence.load_revocations().await?;
             rights.check_unrevoked()?;
         }
-        // A refused settlement would make the queue repeat the job.
+        // Settlements are exempt from the quota, because the queue would deliver a job again if its settlement were
+        // refused.
         if name != SETTLE {
             rights.count_request()?;
         }
+
         for (_, part) in path.split('/').zip(&parts).filter(|(wanted, _)| *wanted == "*") {
             names.push(decoded(part)?);
         }
@@ -152,12 +157,14 @@ impl Api {
 }
 
 impl Call<'_> {
-    /// Checks whether the caller wants one JSON object instead of lines. Generated clients accept any type.
+    /// Checks whether the caller wants one JSON object instead of lines. The path decides, because generated clients
+    /// send `Accept: */*`.
     fn wants_object(&self) -> bool {
         self.head.uri.path().strip_suffix(".json").is_some()
     }
 
-    /// Returns the access for a change. The audit log gets the address, which has no ticket then.
+    /// Returns the access for a change, with the URL for the audit log. The URL holds no ticket, because tickets cannot
+    /// make changes.
     fn audited_access(&self) -> Result<Access> {
         Ok(self.rights.full()?.clone().about(&format_args!("{}", self.head.uri)))
     }
@@ -202,6 +209,7 @@ fn socket(call: Call<'_>) -> Result<Reply> {
         let failure = failure!(400, InvalidRequest, "this path needs a client of WebSocket, over HTTP/1.1");
         return Ok(reply::error(&failure).with("sec-websocket-version", "13"));
     }
+
     let hash = Sha1::digest([key, "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"].concat());
     let reply =
         reply::new(101, Content::Socket(call.rights)).with("connection", "upgrade").with("upgrade", "websocket");

@@ -1,4 +1,5 @@
-//! What the broker does in the cluster for its callers. A topic or a queue is found only with a permit.
+//! Reaches topics and queues for the callers of the API, always with a permit. [`Cluster`] finds them and their leaders
+//! here; `locate`, `page`, `jobs` and `backlog` each add the calls of one kind.
 
 mod backlog;
 pub(crate) mod encoded;
@@ -40,10 +41,10 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// How long one try of a call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Large records that wait for their readers take at most this multiple of `in_flight_bytes_max`.
+/// The JSON of large records that clients have yet to read takes at most this multiple of `in_flight_bytes_max`.
 const ENCODED_FACTOR: u64 = 4;
 
-/// What a reader requests ahead. The rest of it is wasted when a page is full.
+/// How many bytes a reader fetches ahead. It is small, because a full page discards the rest.
 const BUFFER_BYTES: u32 = 512 * 1024;
 
 pub(crate) struct Cluster {
@@ -56,16 +57,16 @@ pub(crate) struct Cluster {
     pub(crate) keys: key_index::KeyIndex,
     pub(crate) pages: page::Pages,
     pub(crate) encoded: encoded::EncodedRecords,
-    /// The turns to watch the leaders of each queue.
+    /// For each queue, limits the waiting calls that keep streams open to its leaders.
     watchers: Shares,
-    /// For each queue, wakes further calls while it has more jobs than its watchers take.
+    /// For each queue, wakes the other waiting calls when one call leaves jobs behind.
     wakeups: Shares,
 }
 
 /// A task that ends when this is dropped.
 pub(crate) struct Task(pub(crate) JoinHandle<()>);
 
-/// The tries of one operation, since its start.
+/// Paces the retries of one operation, and ends them [`PATIENCE`] after its start.
 pub(crate) struct Retries(Instant);
 
 impl Cluster {
@@ -136,7 +137,8 @@ impl Cluster {
         self.find_queue(permit.target()).await
     }
 
-    /// Returns a queue of which another broker has issued a task or a receipt, with this partition and queue number.
+    /// Returns the queue that a task or a receipt names. Another broker may have issued that from newer metadata, so
+    /// this broker catches up if it does not know the partition or the queue's number.
     pub(crate) async fn queue_with(
         &self,
         permit: &Permit<ReadGroup>,
@@ -149,8 +151,8 @@ impl Cluster {
         self.queue(permit).await
     }
 
-    /// Returns once the metadata has what a request names, or is known to be current. Another broker may have just
-    /// created it, and callers do not retry the answer that something is missing.
+    /// Catches up with the cluster's metadata, unless `is_there` finds what a request names. Another broker may have
+    /// just created it, and callers do not retry after a 404.
     pub(crate) async fn catch_up_unless(&self, is_there: &(dyn Fn(&MetadataState) -> bool + Sync)) -> Result<()> {
         if is_there(&self.metadata.borrow()) {
             return Ok(());

@@ -9,7 +9,7 @@ use tidelog_client::{BrokerError, CallError, ErrorCode, ExtendedErrorCode, Produ
 use tidelog_proto::api::v1;
 use tokio::time::error::Elapsed;
 
-/// The most that is logged of a message with a caller's text.
+/// The most bytes of a message that are logged, because it can contain a caller's text.
 const LOGGED_BYTES_MAX: usize = 200;
 
 pub(crate) type Result<T> = std::result::Result<T, Failure>;
@@ -54,7 +54,7 @@ impl Failure {
         matches!(self.status, 408 | 429 | 503 | 504)
     }
 
-    /// Marks a fault that may pass as one after which a change may have happened.
+    /// Turns status 503 into 504 for a call that changes state, because the change may have been made.
     pub(crate) fn of_change(self) -> Self {
         Self { status: if self.status == 503 { 504 } else { self.status }, ..self }
     }
@@ -120,7 +120,7 @@ impl From<Denied> for Failure {
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         match error {
-            // An ended session is that of this broker at another, not that of the caller.
+            // `SessionEnded` means this broker's session at another broker. The caller's login is still valid.
             CallError::Refused { error, .. } if error.code != Some(ErrorCode::SessionEnded) => error.into(),
             other => unavailable(other),
         }

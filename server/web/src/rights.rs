@@ -107,7 +107,8 @@ impl Rights {
         taken.map_err(|_| failure!(429, ThrottlingQuotaExceeded, "a subject has at most {} {what}", shares.permits))
     }
 
-    /// Returns the size of a page whose debt does not hold up the user's live streams.
+    /// Returns the largest page for this user: half of its quota for one second, so that a page delays its live streams
+    /// only briefly.
     pub(crate) fn page_bytes_max(&self) -> usize {
         let quota = self.user().and_then(|user| self.gate.security().borrow().quota(user).fetch_bytes);
         quota.and_then(|per_second| (per_second.get() / 2).try_into().ok()).unwrap_or(usize::MAX)
@@ -133,13 +134,14 @@ impl Rights {
         self.wait(Rate::Requests, 1).map_or(Ok(()), |wait| Err(exceeded(&wait, "requests")))
     }
 
-    /// Returns the wait until the user's earlier bytes are paid for. No call waits for its own bytes, because a large
-    /// one would then never pass.
+    /// Returns how long the user must wait until its earlier bytes are within its quota. A call never waits for its own
+    /// bytes, because a large call would then never pass.
     pub(crate) fn debt(&self, rate: Rate) -> Option<Wait> {
         self.wait(rate, 0)
     }
 
-    /// Charges bytes, and waits out the debt from before them. During a long debt, refuses the request instead.
+    /// Charges bytes to the quota, and waits until the earlier bytes are within it. Refuses the request if that would
+    /// take longer than [`QUOTA_WAIT_MAX`].
     pub(crate) async fn admit(&self, rate: Rate, bytes: usize) -> Result<()> {
         let debt = self.debt(rate);
         if let Some(wait) = debt.as_ref().filter(|wait| wait.duration > QUOTA_WAIT_MAX) {

@@ -8,7 +8,7 @@ use crate::query::Query;
 
 const KEYS_MAX: usize = 100;
 
-/// A WebSocket may name no more than an address can.
+/// The size of all keys of a read. It limits a WebSocket to what a URL could hold.
 const KEYS_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Debug)]

@@ -1,4 +1,5 @@
-//! Accepts the connections and requests of HTTP clients. Until a broker has its first, nothing else runs.
+//! Accepts the connections and requests of HTTP clients. The rest of the API starts with the first request, or once
+//! `__presence` exists.
 
 mod half_close;
 mod http1;
@@ -75,6 +76,7 @@ pub fn start(
         stalls: Attempts::default(),
         refused_pages: Attempts::default(),
     });
+
     let http_api = node.config.http_api.then(|| {
         let weak = Arc::downgrade(&server);
         let gate = Arc::clone(&node.plane.gate);
@@ -98,6 +100,7 @@ impl Server {
         let forwarded = proxies::forwarded(&gate.config, origin, &head.headers);
         let origin = forwarded.as_deref().unwrap_or(origin);
         let mut body = RequestBody::new(body);
+
         let result = match origins::check(gate, &head).map(|()| origins::preflight(&head)) {
             Ok(None) => async { self.api()?.route(origin, &head, &mut body).await }.await,
             Ok(Some(reply)) => Ok(reply),
@@ -106,11 +109,13 @@ impl Server {
                 Err(failure)
             }
         };
+
         self.count(result.as_ref().map_or_else(|failure| failure.status, |reply| reply.status().as_u16()));
         if result.as_ref().is_ok_and(|reply| !matches!(reply.body(), Content::Whole(_))) {
             origin.socket.iter().for_each(|socket| socket.limit_unsent(UNSENT_BYTES_MAX));
         }
         body.discard(&head).await;
+
         let mut reply = result.unwrap_or_else(|failure| reply::error_for(&head, &failure));
         // A WebSocket needs the caller's address for its later tickets.
         if let Some(forwarded) = forwarded {
@@ -151,7 +156,7 @@ impl Server {
         Box::pin(timeout(STALL_TIMEOUT, write)).await.map_err(|_| self.note_stall(origin)).ok()?
     }
 
-    /// Tells the operator, because a browser hides the answer from the page.
+    /// Logs a refused page for the operator, because a browser hides the answer from the page.
     fn note_refused_page(&self, origin: &Origin, failure: &Failure) {
         let reason = failure.logged_message();
         self.home.node.plane.gate.record_login(Kind::Unauthenticated, None, origin.address, "http.origin", reason);

@@ -19,7 +19,8 @@ use crate::cluster::Cluster;
 use crate::rights::revocations::Revocations;
 use crate::shares::Shares;
 
-/// A broker has at most this many streams for each connection that it allows, and so has a subject.
+/// A broker allows this many streams for each connection that it allows. The same ratio limits the streams of one
+/// ticket's subject.
 const STREAMS_PER_CONNECTION: usize = 10;
 
 /// What the streams of a broker share.

@@ -19,7 +19,7 @@ use crate::session::meter::Charge;
 use crate::wire::fault::{Fault, Result};
 use crate::wire::method::Method;
 
-/// How often a channel with copies in flight looks whether their queues still exist, and can store them.
+/// How often a channel checks that the queues of its copies in flight still exist, and can store them.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Default)]

@@ -25,19 +25,20 @@ use crate::wire::field::Short;
 use crate::wire::method::Method;
 use crate::wire::table::{Table, Value};
 
-/// The consumers of a connection.
+/// The most consumers of a connection.
 const CONSUMERS_MAX: i64 = 4096;
 
 /// How many further messages a consumer without a prefetch may ask for at once.
 const UNLIMITED: usize = 50_000;
 
-/// The queues for which a channel stays a member between two calls of `basic.get`.
+/// The most queues of which a channel stays a member between two calls of `basic.get`.
 const GETTERS_MAX: usize = 16;
 
-/// How long `basic.get` waits for a message that the queue counts as ready, and a cancel for those on their way.
+/// How long `basic.get` waits for a message that the queue counts as ready, and how long a cancel waits for messages in
+/// flight.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often `basic.get` looks meanwhile whether the message has gone to another consumer, or has expired.
+/// How often a waiting `basic.get` checks whether the message has gone to another consumer, or has expired.
 const RECOUNT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// With this many unsent bytes, a connection asks for no further message.
@@ -60,6 +61,7 @@ impl Channel {
         ensure!(self.consumer(&tag).is_none(), NotAllowed, "attempt to reuse consumer tag '{tag}'");
         let has_room = self.session.consumers.get() < CONSUMERS_MAX;
         ensure!(has_room, NotAllowed, "the connection has reached its limit of {CONSUMERS_MAX} consumers");
+
         let priority = arguments.entries().get("x-priority").map_or(Some(0), Value::integer);
         let priority = priority.and_then(|priority| i32::try_from(priority).ok());
         let priority =
@@ -79,6 +81,7 @@ impl Channel {
             let (queue, permits) = self.readable(access, queue).await?;
             (queue, Some(permits))
         };
+
         let (feed, lease) = if let Some(in_memory) = self.hub.live.exclusive(queue.id) {
             let id = new_id();
             let items = in_memory.subscribe(id, exclusive, priority)?;
@@ -92,6 +95,7 @@ impl Channel {
                 Some(self.hub.consumers.attach(&queue, entry, &self.signal).await?),
             )
         };
+
         let _counted = [&self.session.consumers, &self.hub.metrics.consumers].map(Counted::new);
         let timeout = ack_timeout(&self.hub, &queue, exclusive);
         let consumer = Consumer {
@@ -113,10 +117,11 @@ impl Channel {
     /// Ends consumers. Their unacknowledged messages stay with the client.
     pub(super) async fn cancel(&mut self, sources: Vec<u64>) -> Result<()> {
         self.withdraw(&sources).await;
-        // A queue must know its rejected messages before it is deleted.
+        // An auto-delete queue must store its rejections before it is deleted, or their dead letters would be lost.
         if sources.iter().any(|id| self.sources.get(id).is_some_and(|source| source.queue.auto_delete)) {
             self.settled().await?;
         }
+
         let mut leases = Vec::new();
         let mut abandoned = Vec::new();
         for id in sources {
@@ -131,8 +136,8 @@ impl Channel {
         self.hub.consumers.detach(leases.iter().map(|lease| lease.id).collect()).await
     }
 
-    /// Delivers the messages that are on their way to a consumer that cancels, as RabbitMQ does. Without acks, a client
-    /// would drop them.
+    /// Delivers the messages in flight to a consumer that cancels, as RabbitMQ does. A consumer with `no_ack` gets
+    /// none, because its client would drop them, and they would be lost.
     pub(super) async fn deliver_last(&mut self, id: u64) -> Result<()> {
         let acks = |source: &&mut Source| source.consumer().is_some_and(|it| !it.no_ack && it.lease.is_some());
         if let Some(answer) = self.sources.get_mut(&id).filter(acks).and_then(Source::withdraw) {
@@ -160,6 +165,7 @@ impl Channel {
         self.barrier().await?;
         let (queue, permits) = self.readable(access, name).await?;
         self.hub.queues.touch(&queue).await?;
+
         let began = Instant::now();
         let frame_max = self.session.outbox.frame_max;
         let mut used = None;
@@ -175,7 +181,8 @@ impl Channel {
                 return Ok(true);
             }
         }
-        // The message that no longer counts as ready may be the one on its way here.
+
+        // The queue counts no ready message any more, but the last one may be in flight to this channel.
         let Some((id, source)) = used.and_then(|id| Some((id, self.sources.get_mut(&id)?))) else { return Ok(false) };
         if let Some(answer) = source.withdraw() {
             drop(timeout(ARRIVAL_TIMEOUT, answer).await);
@@ -196,19 +203,22 @@ impl Channel {
         }
     }
 
-    /// Sends verdicts on, delivers the messages that have arrived, and asks for more.
+    /// Passes settlements on to the queues, delivers the messages that have arrived, and asks for more.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<()> {
         if self.signal.take(context) {
             self.follow_topology()?;
         }
         self.check_timeouts(context)?;
+
         let mut turns: Vec<u64> = self.sources.keys().copied().collect();
-        // Consumers share the socket, and perhaps a prefetch. The one after the last served comes first.
+        // Consumers take turns, because they share the socket and perhaps a prefetch. The one after the last served
+        // goes first.
         let served = turns.partition_point(|id| *id <= self.last_served);
         turns.rotate_left(served);
         for id in &turns {
             while self.deliver_one(*id, context)? {}
         }
+
         let consumers = self.session.consumers.get().try_into().unwrap_or(1);
         let is_reading = self.session.outbox.has_room(self.number, READING_BYTES, context);
         for id in turns {
@@ -325,6 +335,7 @@ impl Channel {
         let Some(source) = self.sources.get_mut(&id) else { return };
         self.last_tag += 1;
         self.last_served = id;
+
         let exchange = std::mem::take(&mut message.exchange);
         let key = Short(std::mem::take(&mut message.key));
         let tag = self.last_tag;
@@ -334,6 +345,7 @@ impl Channel {
         };
         self.session.outbox.send(self.number, &method, Some(&message));
         self.hub.metrics.delivered.inc();
+
         if no_ack {
             return source.settle(lock, Verdict::Ack);
         }

@@ -35,7 +35,7 @@ struct Binding {
 }
 
 impl Channel {
-    /// Returns the answer, and whether the client does not wait for it.
+    /// Runs a method of an exchange or a queue. Returns its flag `no_wait`, and its answer.
     pub(crate) async fn change_topology(&mut self, access: &Access, method: Method) -> Result<(bool, Method)> {
         self.hub.log.catch_up().await?;
         let (binding, is_added, answer) = match method {
@@ -160,7 +160,8 @@ impl Channel {
         let (messages, consumers) = loop {
             let declared = async {
                 self.may_describe(access, &wanted).await?;
-                // A look at a queue of another protocol does not claim it for this virtual host.
+                // A passive declaration, or one by a user that may only observe, does not claim a queue of another
+                // protocol for this virtual host.
                 let copied = self.hub.storage.with_copied_name(&wanted).native();
                 if self.hub.cluster.native_queue(&copied).is_some()
                     && self.hub.queues.entry_of_queue(&wanted).await?.is_none()
@@ -187,6 +188,7 @@ impl Channel {
                 counts => break counts?,
             }
         };
+
         self.last_queue = Some(wanted.name.clone());
         Ok(Method::QueueDeclareOk { name: wanted.name, messages: capped(messages), consumers: capped(consumers) })
     }
@@ -267,7 +269,8 @@ impl Channel {
         wanted.check_new()
     }
 
-    /// Explains the refusal of a declaration that the rules of the virtual host would allow without an existing topic.
+    /// Names the leftover topic in a refusal, if the rules of the virtual host would have allowed the declaration
+    /// without that topic.
     fn with_leftover(&self, access: &Access, wanted: &Entry, fault: Fault) -> Fault {
         let native = wanted.native();
         if fault.code != Code::AccessRefused || wanted.exclusive || self.hub.cluster.native_queue(&native).is_some() {
@@ -286,10 +289,10 @@ impl Channel {
         })
     }
 
-    /// Makes the user of a repeated declaration the owner of the queue, if it could have made the first.
+    /// Makes the user who repeats a declaration the owner of the queue, if that user would be allowed to create it.
     async fn take_over(&self, access: &Access, queue: &Declared) -> Result<()> {
         let to_queue = access_to(access, queue);
-        // Most users that cannot are sorted out without an event in the audit log.
+        // The first check writes no refusal to the audit log, and already excludes most users without the permission.
         if !to_queue.may(Operation::Alter, Resource::Group(queue.native.as_str()))
             || self.may_create(access, queue, &queue.own_options).is_err()
         {
@@ -320,6 +323,7 @@ impl Channel {
             Kind::Queue => self.queue(access, name, &never_claim).await?,
             _ => self.exchange(access, name).await?,
         };
+
         let key = if is_key_implied { target.name.as_bytes() } else { &key.0 }.to_vec();
         let arguments = arguments.bytes().to_vec();
         let entry = Entry { source: source.id, target: target.id, key, arguments, ..Kind::Binding.entry() };
@@ -337,7 +341,8 @@ impl Channel {
         self.hub.declarations.bind(self.may_bind(access, &source, &target)?, source, target, entry).await
     }
 
-    /// Lets the messages that were rejected so far take the present routes of an exchange.
+    /// Waits until the messages that were rejected so far have passed through an exchange, so that a change of its
+    /// bindings cannot lose them.
     async fn await_letters(&mut self, exchange: &Declared) -> Result<()> {
         self.settled().await?;
         Box::pin(self.hub.backlog.await_letters_through(exchange)).await
@@ -365,7 +370,8 @@ impl Channel {
             .map(drop)
     }
 
-    /// Authorizes an alternate or a dead-letter exchange. For the default exchange without a key, each letter is checked.
+    /// Authorizes an alternate or a dead-letter exchange. With the default exchange and no fixed key, the target is
+    /// unknown, so each dead letter is checked later.
     fn may_pass_on(&self, access: &Access, wanted: &Entry, options: &Options) -> Result<()> {
         let Some(exchange) = &options.next_exchange else { return Ok(()) };
         self.session.rights.on_topic::<ReadTopic>(&self.in_host(access), wanted, &self.topic_of(wanted))?;
@@ -383,7 +389,8 @@ impl Channel {
         let native = wanted.native();
         let ends_by_itself = wanted.auto_delete || options.expires_ms.is_some();
         let is_native = self.hub.cluster.native_queue(&native).is_some();
-        // The rules of the virtual host grant no topic that was there before.
+        // The rules of the virtual host do not apply to an existing topic, such as the dead letters that a deleted
+        // queue has left.
         let reuses_letters = options.next_exchange.is_some()
             && !self.hub.deleter.inherits_letters(wanted)
             && !self.hub.cluster.has_topic(&native)
@@ -400,6 +407,7 @@ impl Channel {
         {
             self.session.rights.on_queue::<AlterGroup>(access, wanted)?;
         }
+
         if is_native {
             let topic = self.hub.cluster.topic_of(native.clone());
             on_topic::<DescribeTopic>(access, &topic)?;
@@ -421,6 +429,7 @@ impl Channel {
                 on_topic::<WriteTopic>(access, &names::dead_letters(&native))?;
             }
         }
+
         if wanted.creates_topic {
             self.session.rights.on_topic::<CreateTopic>(access, wanted, &native)?;
         } else if is_native && ends_by_itself {

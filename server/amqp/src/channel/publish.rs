@@ -38,7 +38,8 @@ const COPIES_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// The memory of a channel that waits for bindings after its connection has ended, without its messages.
 const ORPHAN_BYTES: usize = 16 * 1024;
 
-/// At this multiple of `in_flight_bytes_max`, such channels drop their messages.
+/// Once pending messages take this multiple of `in_flight_bytes_max`, a waiting channel whose connection has ended
+/// drops its messages.
 const ORPHAN_FACTOR: u64 = 4;
 
 /// Why publishers wait after a promotion.
@@ -49,6 +50,7 @@ impl Channel {
         self.hub.metrics.published.inc();
         self.check_properties(&mut message)?;
         self.authorize_names(&message)?;
+
         let is_confirmed = self.confirms.last_tag.is_some() || self.transaction.is_some();
         if is_confirmed && !self.hub.log.is_caught_up() {
             Box::pin(self.await_topology()).await?;
@@ -56,7 +58,8 @@ impl Channel {
         if !message.exchange.is_empty() && self.hub.unbound.awaits_bindings(&self.session.virtual_host) {
             Box::pin(self.await_bindings(is_confirmed)).await?;
         }
-        // The import may end between the routing and its result.
+
+        // Checked before and after the routing, because the import may end in between.
         let was_importing = self.hub.imports.exchange_awaits_import(&self.session.virtual_host, &message.exchange);
         let rights = &self.session.rights;
         let may_claim =
@@ -64,6 +67,7 @@ impl Channel {
         let targets = self.hub.router.route(&self.session.virtual_host, &mut message, &may_claim).await?;
         let destinations = self.authorize(&message, &targets)?;
         message.barred_keys = self.hub.cluster.has_logins().then(|| self.barred_keys(&message, &targets));
+
         let is_early = targets.is_empty()
             && !is_mandatory
             && (was_importing
@@ -76,6 +80,7 @@ impl Channel {
                 Box::pin(self.hub.reconciler.enable_priorities(queue)).await?;
             }
         }
+
         match &mut self.transaction {
             Some(_) if is_early => Err(fault!(PreconditionFailed, "an import has not bound the exchange yet")),
             Some(_) if let Some(reason) = &unbound => Err(fault!(ResourceLocked, "{reason}")),
@@ -126,8 +131,9 @@ impl Channel {
             self.hub.unbound.report_waiting(&self.session.virtual_host);
             let mut end = self.hub.cluster.home().stopping.borrow().then_some("the broker stops");
             if self.session.is_closing() {
-                // Only a publisher with confirms knows what to publish again, so other messages outlast their
-                // connection. The limit of connections no longer bounds them.
+                // A publisher without confirms would not publish again, so its messages keep waiting after the
+                // connection has ended. They are charged to the memory, because the limit of connections no longer
+                // bounds them.
                 ensure!(!is_confirmed, ConnectionForced, "a message was not stored, because {UNBOUND}");
                 orphaned.get_or_insert_with(|| self.session.pending.charge(ORPHAN_BYTES));
                 let total_max = ORPHAN_FACTOR * u64::from(self.hub.cluster.node().config.in_flight_bytes_max);
@@ -173,7 +179,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Checks the length of a queue. Messages in flight may count twice, so a refusal waits for those of this channel.
+    /// Checks that a queue has room for a message. Messages in flight may be counted twice, so before it refuses, it
+    /// waits for those of this channel and counts again.
     pub(super) async fn has_room(&mut self, queue: &Arc<Declared>, message: &Message) -> Result<bool> {
         if self.hub.publisher.has_room(queue, message).await? {
             return Ok(true);
@@ -241,7 +248,8 @@ impl Channel {
         Ok(Destination::new(Arc::clone(queue), permit))
     }
 
-    /// Checks the same before routing, which shows whether a name exists.
+    /// Checks the permission for the exchange, or for unknown queues, before routing. The result of routing would
+    /// otherwise show an unauthorized user which names exist.
     fn authorize_names(&mut self, message: &Message) -> Result<()> {
         if !message.exchange.is_empty() {
             let native = names::native(&self.session.virtual_host, &message.exchange);
@@ -296,6 +304,7 @@ impl Channel {
         if let Some(ms) = properties[Property::Expiration] {
             ensure!(expiration_ms(ms).is_some(), PreconditionFailed, "invalid expiration '{}'", text(ms));
         }
+
         let mut copies = 0;
         for (name, keys) in properties.headers().filter(|(name, _)| matches!(*name, b"CC" | b"BCC")) {
             copies += keys.items().count();
@@ -303,6 +312,7 @@ impl Channel {
             let is_valid = keys.0 == b'A' && copies <= COPIES_MAX;
             ensure!(is_valid, PreconditionFailed, "the header {name} must be an array of at most {COPIES_MAX} keys");
         }
+
         if properties[Property::ReplyTo] == Some(REPLY_TO.as_bytes()) {
             let id =
                 self.reply_queue().ok_or_else(|| fault!(PreconditionFailed, "fast reply consumer does not exist"))?;

@@ -1,4 +1,4 @@
-//! A queue as one consumer, or `basic.get`, receives from it. It lasts until its messages are settled.
+//! The state of one consumer, or of `basic.get`, in one queue. It lasts until the client has settled all its messages.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -24,10 +24,10 @@ use crate::wire::fault::Result;
 use crate::wire::method::Method;
 use crate::wire::table::Value;
 
-/// About this many bytes are on their way to a consumer, so one that does not read takes little memory.
+/// About this many bytes are in flight to a consumer, so that a consumer that does not read takes little memory.
 const WINDOW_BYTES: usize = 1024 * 1024;
 
-/// The same for all consumers of a connection. Each still asks for one message.
+/// The bytes in flight to all consumers of a connection together. Each consumer may still ask for one message.
 const WINDOWS_BYTES: usize = 4 * WINDOW_BYTES;
 
 /// How long messages wait for a channel whose other consumers have used up its prefetch.
@@ -44,13 +44,13 @@ pub(super) struct Source {
     feed: Feed,
     /// The messages that were asked for and not taken yet.
     requested: usize,
-    /// Rises with a large message at once, and falls slowly.
+    /// The estimated size of the next message. It rises at once with a large message, and falls slowly.
     message_bytes: usize,
-    /// The messages with each verdict, until they are sent on together.
+    /// The settled messages by their verdict, until they are passed on to the queue together.
     decided: [Vec<Lock>; Verdict::ALL.len()],
     /// The verdicts that are not stored yet, each with the number of messages that it requeues.
     settling: VecDeque<(Settled, usize)>,
-    /// When the messages go back that the client has no room for.
+    /// Fires when the messages that the client has no room for must return to the queue.
     parked: Option<Pin<Box<Sleep>>>,
 }
 
@@ -154,7 +154,9 @@ impl Source {
         let bytes = WINDOW_BYTES.min(WINDOWS_BYTES / consumers.max(1));
         // A requeued message must be back in its place before the next one is chosen.
         let requeuing: usize = self.settling.iter().map(|(_, count)| count).sum();
-        // A queue that drops waiting messages, or prefers this consumer, must know all its room.
+
+        // A queue that drops waiting messages, or prefers this consumer, is asked for all that the client can take.
+        // Otherwise it would drop a message, or send it elsewhere, although this consumer has room.
         let options = self.queue.options();
         let is_urgent = self.queue.exclusive
             || options.limits_length()
@@ -165,6 +167,7 @@ impl Source {
         if self.requested >= window || self.requested * 2 > window && !is_urgent {
             return;
         }
+
         let count = window - std::mem::replace(&mut self.requested, window);
         match &self.feed {
             Feed::Stored(member) => member.request(count),
@@ -191,6 +194,7 @@ impl Source {
                 }
             },
         };
+
         match &next {
             Some(next) => self.message_bytes = next.message.bytes().max(self.message_bytes - self.message_bytes / 8),
             None if matches!(self.feed, Feed::Exclusive(_, None)) => {}
@@ -272,6 +276,7 @@ impl Source {
                 }
             }
         }
+
         let outcome = match (&self.feed, verdict) {
             (Feed::Ended, _) | (Feed::Exclusive(..), Verdict::Ack) => return,
             (Feed::Exclusive(queue, _), Verdict::Reject) => {
@@ -322,7 +327,7 @@ impl From<Item> for Delivery {
     }
 }
 
-/// Returns a context for a look that waits for nothing.
+/// Returns a context for a poll that needs no wake-up.
 pub(super) const fn no_wait() -> Context<'static> {
     Context::from_waker(Waker::noop())
 }

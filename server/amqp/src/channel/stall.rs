@@ -24,14 +24,15 @@ pub(super) struct Stall {
 }
 
 impl Stall {
-    /// Looks at the oldest copy in flight.
+    /// Checks the topic of the oldest copy in flight.
     pub(super) fn check(&mut self, hub: &Hub, session: &Arc<Session>, oldest: &Sending, has_confirms: bool) {
         let Sending::Stored { queue, .. } = oldest else { return };
         self.check_topic(hub, session, queue.topic(), queue, has_confirms);
     }
 
-    /// Looks at the topic that a publish waits for. Only a publisher with confirms is sent to another broker, because
-    /// only it knows what to publish again.
+    /// Blocks the connection while the topic that a publish waits for is full or unreachable. If it stays unreachable,
+    /// closes a connection with confirms, so that the client tries another broker. A client without confirms would not
+    /// know what to publish again.
     pub(super) fn check_topic(
         &mut self,
         hub: &Hub,
@@ -50,6 +51,7 @@ impl Stall {
         } else {
             self.blocked = None;
         }
+
         self.unreachable_since = is_unreachable.then(|| self.unreachable_since.unwrap_or_else(Instant::now));
         if has_confirms && self.unreachable_since.is_some_and(|since| since.elapsed() >= UNREACHABLE_FOR) {
             session.fail(fault!(ConnectionForced, "this broker cannot reach {subject}; try another one"));

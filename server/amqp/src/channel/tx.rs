@@ -18,7 +18,7 @@ use crate::session::meter::Charge;
 use crate::topology::entry::Declared;
 use crate::wire::fault::{Result, ensure, fault};
 
-/// The copies of all messages of a transaction.
+/// The most bytes of a transaction, with each copy of a message counted.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
 
 #[derive(Default)]
@@ -60,6 +60,7 @@ impl Channel {
         if self.transaction.as_ref().is_some_and(|it| !it.messages.is_empty()) && !self.hub.log.is_caught_up() {
             Box::pin(self.await_topology()).await?;
         }
+
         let Transaction { messages: mut routed, settlements, charge: _charge, .. } = self.take_transaction()?;
         let mut jobs = BTreeMap::<u64, Vec<Job>>::new();
         let mut later = Vec::new();
@@ -76,6 +77,7 @@ impl Channel {
                 }
             }
         }
+
         self.check_rights()?;
         let missed = self.forget_ended_routes(&mut routed);
         let stored: Targets = routed.iter().flat_map(|it| &it.targets).filter(|it| !it.exclusive).cloned().collect();
@@ -85,6 +87,7 @@ impl Channel {
             messages.push((message, destinations));
         }
         let returned: Vec<_> = messages.extract_if(.., |(_, targets)| targets.is_empty()).collect();
+
         // A single record is atomic by itself.
         if stored.len() > 1 || !jobs.is_empty() {
             let mut reserved = Vec::new();
@@ -93,7 +96,8 @@ impl Channel {
                 messages.iter().flat_map(|(message, all)| all.iter().map(move |to| (message, &to.queue))).collect();
             for (message, queue) in copies {
                 if !awaited.contains(&queue.id) && !self.hub.publisher.has_room(queue, message).await? {
-                    // No consumer can take a message before the commit, so a queue whose consumers keep up takes all.
+                    // No consumer can take a message before the commit, so a transaction may exceed the limit of an
+                    // empty queue that has consumers.
                     let (ready, consumers) = self.hub.storage.counts(queue).await?;
                     ensure!(ready == 0 && consumers > 0, PreconditionFailed, "{NO_EFFECT}: {queue} is full");
                     awaited.insert(queue.id);
@@ -103,6 +107,7 @@ impl Channel {
             Box::pin(self.hub.transactions.commit(&messages, jobs.into_values().collect())).await?;
             messages.iter_mut().for_each(|(_, targets)| targets.retain(|to| to.queue.exclusive));
         }
+
         self.confirms.has_refused = false;
         for (message, targets) in messages {
             self.send_copies(&message, &targets, self.session.pending.charge(0)).await?;
@@ -110,6 +115,7 @@ impl Channel {
         self.barrier().await?;
         self.hub.cluster.count_removed(Removal::AmqpQueueDeleted, missed);
         ensure!(!self.confirms.has_refused, PreconditionFailed, "partial tx completion: a queue has refused a message");
+
         returned.iter().for_each(|(message, _)| self.return_unroutable(message));
         for (tag, verdict) in later {
             self.unacked.remove(&tag).into_iter().for_each(|unacked| self.apply(unacked, verdict));
@@ -124,8 +130,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Forgets the queues that have ended since the publish, if the message has others or can be returned. Returns the
-    /// number of copies that the commit drops.
+    /// Removes the queues that were deleted since the publish from the targets of each message, if it has other targets
+    /// or can be returned. Returns the number of copies that the commit therefore drops.
     fn forget_ended_routes(&self, messages: &mut [Routed]) -> u64 {
         let mut missed = 0;
         // An exclusive queue ends with its entry. One for direct replies has none.

@@ -40,12 +40,12 @@ pub struct NativeState {
     pub compacted_topics: BTreeSet<String>,
     pub queues: BTreeSet<String>,
     pub groups: BTreeSet<String>,
-    /// Whether the native queues that the file names are restored ones, which its policies are meant for.
+    /// Whether the native queues that the file names come from a restore. Only then do its policies apply to them.
     pub is_restored: bool,
     /// Whether a mirror has promoted topics. Messages may wait for the bindings of their queues.
     pub has_promoted_topics: bool,
     pub resting_queues: BTreeSet<String>,
-    /// Whether messages stop waiting for promoted queues that the file does not bind.
+    /// Whether the import also releases the messages that wait for promoted queues which the file does not bind.
     pub skips_unbound: bool,
     /// Whether the file takes the place of another one whose import is incomplete.
     pub replaces_incomplete: bool,
@@ -108,7 +108,7 @@ struct Planner<'a> {
     policies: BTreeSet<Id>,
     /// Those that are new or changed, by virtual host.
     changed_policies: BTreeMap<String, Vec<Entry>>,
-    /// The places of the policies that lose no more than harmless keys.
+    /// The places of the policies whose unsupported keys can be left out without dropping more messages.
     intact_policies: BTreeSet<String>,
     /// The steps that put restored queues under the policies, once those are imported.
     last_steps: Vec<Step>,
@@ -134,6 +134,7 @@ impl Plan {
             place: String::new(),
             plan: Self::default(),
         };
+
         let before = planner.options();
         if let Some(name) = planner.default_host.clone().filter(|_| file.original_vhost_name.is_some()) {
             planner.check(
@@ -147,6 +148,7 @@ impl Plan {
         planner.check_all("queues", &file.queues, Planner::queue);
         planner.check_all("bindings", &file.bindings, Planner::binding);
         planner.check_policies(file);
+
         planner.order_steps(&before, &file.fingerprint());
         planner.check_skipped(file);
         planner.check_ties(file);
@@ -214,6 +216,7 @@ impl Planner<'_> {
         if self.native.resting_queues.contains(native.as_str()) && self.plan.obstacles.is_empty() {
             self.plan.obstacles.push(format!("{queue} rests until its mirror is promoted; import the file afterwards"));
         }
+
         // An interrupted declaration may have created the topic already.
         queue.creates_topic = self.current(&queue).is_some_and(|it| it.creates_topic);
         if self.exists(&queue)? {
@@ -221,6 +224,7 @@ impl Planner<'_> {
             self.plan.unchanged += u64::from(!is_changed);
             return Ok(());
         }
+
         self.check_new(&queue)?;
         let options = Options::of(&queue)?;
         if let Some(feature) = options.new_feature(queue.exclusive) {
@@ -228,6 +232,7 @@ impl Planner<'_> {
         }
         self.choose_storage(&mut queue, &options)?;
         self.topology.choose_type(&mut queue);
+
         let id = new_id();
         self.add(id, &queue, Request::put(&queue))?;
         let (mark, created) = Kind::Created.on(id);
@@ -271,7 +276,7 @@ impl Planner<'_> {
         self.add(entry.binding_id(), &entry, Request::bind_exactly(&binding, &entry))
     }
 
-    /// Takes the places of native queues.
+    /// Counts new native queues against the cluster's limit, and fails if they exceed it.
     fn reserve(&mut self, mut queues: Vec<String>) -> Result<()> {
         queues.retain(|name| !self.native.queues.contains(name) && !self.new_queues.contains(name));
         let limit = MetadataLimit::Queues;
@@ -340,6 +345,7 @@ impl Planner<'_> {
             number += 1;
             queue.native_name = names::spare(&queue.virtual_host, &queue.name, number);
         }
+
         let native = queue.native().to_string();
         let is_queue = self.native.queues.contains(&native);
         let is_free = is_queue || !self.native.groups.contains(&native);
@@ -380,7 +386,8 @@ impl Planner<'_> {
             planner.policy(named, fields)
         });
         self.check_all("parameters", &file.parameters, Self::parameter);
-        // Between two steps, a queue could get a policy that neither the cluster nor the file means for it.
+        // All policies of a virtual host change in one step. Between two steps, a queue could get a mix of old and new
+        // policies.
         for (virtual_host, policies) in std::mem::take(&mut self.changed_policies) {
             self.place = format!("the policies of vhost '{virtual_host}'");
             let request = Request::put_policies(&virtual_host, &policies);
@@ -430,6 +437,7 @@ impl Planner<'_> {
             }
             self.note(format!("{policy} exists with other settings, and is replaced"));
         }
+
         self.check_room(id, &policy)?;
         self.assume(id, Some(&policy));
         self.reserve_letters(&policy).inspect_err(|_| {
@@ -463,7 +471,7 @@ impl Planner<'_> {
         Ok(policy)
     }
 
-    /// Takes the places of the dead-letter queues that a policy needs.
+    /// Counts the dead-letter queues that a policy needs against the cluster's limit.
     fn reserve_letters(&mut self, policy: &Entry) -> Result<()> {
         let mut needed = Vec::new();
         for queue in self.topology.all(Kind::Queue).filter(|it| it.creates_topic && it.is_in(&policy.virtual_host)) {
@@ -565,12 +573,12 @@ impl Planner<'_> {
     }
 }
 
-/// Lists the fields that are left, unless they ask for nothing.
+/// Lists the fields that no reader has taken, except for descriptions and blank values.
 fn unknown_fields(fields: &Fields) -> impl Iterator<Item = &String> {
     fields.0.iter().filter(|(name, it)| !DESCRIPTIONS.contains(&name.as_str()) && !is_blank(it)).map(|(name, _)| name)
 }
 
-/// Checks whether a value asks for nothing.
+/// Checks whether a value is null, false or empty, so that ignoring it changes nothing.
 fn is_blank(value: &Json) -> bool {
     match value {
         Json::Null | Json::Bool(false) => true,
@@ -580,7 +588,8 @@ fn is_blank(value: &Json) -> bool {
     }
 }
 
-/// Checks whether the limits of a policy can drop more without a key. `delivery-limit` keeps it off classic queues.
+/// Checks whether a policy could drop more messages if this key were left out. `delivery-limit` counts, because a
+/// policy with it does not apply to classic queues.
 fn is_guard(key: &str) -> bool {
     key.starts_with("dead") || matches!(key, "alternate-exchange" | "overflow" | "delivery-limit")
 }

@@ -122,7 +122,7 @@ impl Call<'_> {
     pub(super) fn list_exchanges(&self, virtual_host: Option<&str>) -> Result<Reply> {
         let hosts = self.listed_hosts(virtual_host)?;
         let mut exchanges = self.visible_exchanges(&hosts);
-        // These exist without an entry.
+        // The built-in exchanges exist without an entry in the topology.
         for host in &hosts {
             for name in names::BUILT_IN.into_iter().chain([""]) {
                 let exchange_type = names::built_in(name).unwrap_or("direct").to_owned();
@@ -167,7 +167,7 @@ impl Call<'_> {
             return channel.exchange(&self.access, wanted.name.clone()).await;
         }
         channel.may_describe(&self.access, wanted).await?;
-        // As in a passive declaration, a look at a queue of another protocol does not claim it.
+        // Like a passive declaration, this call does not claim a queue of another protocol.
         let unclaimed = || {
             let copied = self.hub.storage.with_copied_name(wanted);
             self.hub.storage.adoptable(&copied.native())?;
@@ -182,7 +182,7 @@ impl Call<'_> {
         Ok(Reply::DONE)
     }
 
-    /// Returns the bindings between two ends that have a `properties_key`: at least one.
+    /// Returns the bindings between two ends that have this `properties_key`. Fails if there is none.
     async fn bindings_with(
         &self,
         source: &str,

@@ -33,7 +33,8 @@ impl Call<'_> {
         self.hub.virtual_hosts.admit(self.rights, name)?;
         let host = read_virtual_host(name, &mut self.fields()?)?;
         let is_new = !self.hub.virtual_hosts.has_virtual_host(name);
-        // Applications repeat this call at each start.
+        // Applications repeat this call at each start, so a call that changes nothing needs no permission to manage the
+        // virtual host.
         if is_new || !host.arguments.is_empty() {
             self.hub.virtual_hosts.put_virtual_host(&self.may_manage(name)?, host).await?;
         }
@@ -117,8 +118,8 @@ impl Call<'_> {
         Ok(Reply::DONE)
     }
 
-    /// Puts a restored queue under policies. They can redirect its messages or end it, so the caller must be allowed
-    /// the same by rules for its own names.
+    /// Puts a restored queue under policies. A policy can redirect its messages or delete it, so the caller needs those
+    /// permissions for the queue and its dead letters by name, not only through the virtual host.
     pub(super) async fn entrust(&self, virtual_host: &str, name: &str) -> Result<Reply> {
         let permit = self.may_manage(virtual_host)?;
         let wanted = Kind::Queue.named(virtual_host, name);
@@ -163,7 +164,8 @@ impl Call<'_> {
         self.hub.virtual_hosts.may_manage(&self.access, virtual_host)
     }
 
-    /// An operator policy limits the owner of a virtual host, so it needs more.
+    /// Authorizes a change of a policy. An operator policy limits the owner of a virtual host, so it also needs the
+    /// permission to alter the cluster.
     fn may_change(&self, policy: &Entry) -> Result<MayManage> {
         if policy.is_operator {
             self.access.permit::<AlterCluster>(())?;

@@ -42,6 +42,7 @@ impl Call<'_> {
             let pattern = Pattern::ignoring_case(&if self.flag("use_regex")? { name } else { regex::escape(&name) })?;
             queues.retain(|queue| pattern.matches(&queue.name));
         }
+
         let page_count = queues.len().div_ceil(page_size);
         ensure!(page <= page_count.max(1), PreconditionFailed, "page {page} is out of range: there are {page_count}");
         let items = self.count_all(queues.chunks(page_size).nth(page - 1).unwrap_or_default()).await?;
@@ -86,10 +87,11 @@ impl Call<'_> {
 
     async fn counted(&self, queue: &Declared) -> Result<Json> {
         let mut object = described(queue, "running");
-        // Only its own broker could count an exclusive queue.
+        // An exclusive queue has no counts here, because only the broker of its connection knows them.
         if queue.exclusive {
             return Ok(object);
         }
+
         let Statistics { ready, unacknowledged, consumers, totals, earlier } =
             self.hub.storage.statistics(queue).await?;
         let rate = |count: fn(&Totals) -> u64| {

@@ -136,7 +136,7 @@ async fn move_to(mut call: Call<'_>, start: Start) -> Result<Reply> {
     let cluster = &call.api.cluster;
     let access = call.audited_access()?;
     let (permit, of_topic) = may_change(cluster, &access, &call.names[0]).await?;
-    // The end for readers is before an open transaction, so the tasks behind that would outlast a purge.
+    // Readers end before an open transaction, so a purge would keep the tasks that follow it.
     if matches!(start, Start::BeforeEnd(0)) {
         let topic = cluster.topic(&of_topic).await?;
         if let Some(partition) = cluster.held_offsets_at_leaders(&topic).await?.iter().position(Option::is_some) {

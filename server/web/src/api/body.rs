@@ -47,6 +47,7 @@ impl Call<'_> {
         let is_compressed = is_gzip(self.head)?;
         let is_form = header(&self.head.headers, "content-type").starts_with("multipart/form-data");
         ensure!(!is_form, 415, InvalidRequest, "the body is a form; to send a file, use curl --data-binary @FILE");
+
         let RequestBody { unread: Some(body), is_begun, budget } = &mut self.body else { return Ok(Bytes::new()) };
         let deadline = Instant::now() + self.api.cluster.node().config.request_timeout;
         let mut bytes = Vec::new();
@@ -64,11 +65,12 @@ impl Call<'_> {
                 reserve(&self.api.body_bytes, budget, part.len())?;
             }
         }
+
         self.body.unread = None;
         if is_compressed && !bytes.is_empty() { self.decompress(&bytes, bytes_max).await } else { Ok(bytes.into()) }
     }
 
-    /// Refuses a write of HTTP/1.0 without a length, whose body would be taken for empty.
+    /// Refuses a write over HTTP/1.0 without `Content-Length`, because its body would be read as empty.
     pub(super) fn check_length(&self) -> Result<()> {
         let has_length = self.head.version != Version::HTTP_10 || self.head.headers.contains_key("content-length");
         ensure!(has_length, 411, InvalidRequest, "a write over HTTP/1.0 needs the header Content-Length");
@@ -101,7 +103,7 @@ impl Call<'_> {
         }
     }
 
-    /// Refuses a body, which may hold what was meant as parameters.
+    /// Refuses a request with a body, because the caller may have put parameters there, which would be ignored.
     pub(super) async fn no_body(&mut self) -> Result<()> {
         let body = self.body(SMALL_BYTES_MAX).await?;
         ensure!(

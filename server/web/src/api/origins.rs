@@ -15,8 +15,8 @@ use crate::failure::{Result, ensure};
 const EXPOSED: &str = "*, retry-after, tidelog-before, tidelog-caught-up, tidelog-cursor, tidelog-held, \
                        tidelog-reset, tidelog-unreadable";
 
-/// Refuses a request of a foreign page. Browsers send a form or a simple `POST` without asking first, so to leave out
-/// the headers of CORS would only hide the answer.
+/// Refuses a request from a page of another site. Omitting the CORS headers would only hide the answer, because
+/// browsers send a form or a simple `POST` without a preflight request.
 pub(crate) fn check(gate: &Gate, head: &Parts) -> Result<()> {
     if File::at(head).is_some_and(File::is_module) {
         return Ok(());
@@ -31,14 +31,16 @@ pub(crate) fn check(gate: &Gate, head: &Parts) -> Result<()> {
             "the origin {origin:?} is not in the broker's config web_origins"
         );
     } else {
-        // An image or a script names no origin.
+        // A browser sends no `Origin` when it loads an image or a script.
         let site = header(&head.headers, "sec-fetch-site");
         let mode = header(&head.headers, "sec-fetch-mode");
         let is_embedded =
             matches!(site, "cross-site" | "same-site") && (mode != "navigate" || head.method != Method::GET);
         ensure!(!is_embedded, 403, ClusterAuthorizationFailed, "a page of another site must name its origin");
     }
-    // A site can point its own name at the broker's address, and is then not another origin.
+
+    // Guards against DNS rebinding: a site can point its own name at the broker's address, and then has the same
+    // origin.
     let host = head.uri.host().unwrap_or_else(|| header(&head.headers, "host"));
     let is_allowed =
         is_allowed_host(host, &gate.config.console_allowed_hosts) || gate.requirement() == Requirement::Login;
@@ -51,7 +53,7 @@ pub(crate) fn check(gate: &Gate, head: &Parts) -> Result<()> {
     Ok(())
 }
 
-/// Answers the question that a browser asks before a request with headers.
+/// Answers a CORS preflight request; `None` for any other request.
 pub(crate) fn preflight(head: &Parts) -> Option<Reply> {
     (head.method == Method::OPTIONS && head.headers.contains_key(name::ACCESS_CONTROL_REQUEST_METHOD)).then(|| {
         reply::new(204, Content::Whole(Default::default()))

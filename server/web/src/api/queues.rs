@@ -48,6 +48,7 @@ pub(super) async fn submit(mut call: Call<'_>) -> Result<Reply> {
         "this call takes one task; send JSON lines to /v1/topics/{}/records",
         topic.name
     );
+
     call.check_length()?;
     record.value = Some(call.body(body::BYTES_MAX).await?);
     if record
@@ -57,14 +58,16 @@ pub(super) async fn submit(mut call: Call<'_>) -> Result<Reply> {
     {
         Box::pin(cluster.check_task(&queue, &record)).await?;
     }
+
     let accepted = call.api.accept_one(&call.rights, &permit, record, write::idempotency_key(&call)).await?;
     let stored = accepted.result(cluster).await?;
     let offset = stored
         .offset
         .ok_or_else(|| failure!(504, RequestTimedOut, "the task is stored, but the answer with its offset was lost"))?;
     let task = TaskId { queue: queue.name.to_string(), partition: stored.partition, offset };
+
     let Some((reader, wait)) = reader.zip(wait) else { return Ok(reply::json(task_object(&task, None))) };
-    // The task is stored, so no error may invite the caller to submit it again.
+    // The task is stored. A failed wait is not reported as an error, because the caller would submit the task again.
     let found = wait_for(&mut call, reader, &topic, &task, wait).await.ok();
     let status = if found.as_ref().is_some_and(has_ended) { 200 } else { 202 };
     Ok(reply::json_with_status(status, task_object(&task, found)))
@@ -86,6 +89,7 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
     let max = call.query.number("max", 1..=JOBS_MAX)?.unwrap_or(1);
     let wait = call.query.wait()?.unwrap_or_default();
     call.no_body().await?;
+
     let rights = &call.rights;
     let cluster = &call.api.cluster;
     let mut permit = rights.full()?.permit::<ReadGroup>(queue_name(&call.names[0])?)?;
@@ -96,11 +100,13 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
     if !cluster.encoded.has_room_for_jobs() {
         return Err(no_room());
     }
+
     let member = rights.user().map_or_else(|| MEMBER.to_owned(), |user| format!("{MEMBER}:{:.60}", user.as_str()));
     let permits = MemberPermits { queue: permit.clone(), topic: of_topic.clone() };
     let revoked = rights.revoked(Box::new(move |access| access.renew(&mut permit).and(access.renew(&mut of_topic))));
     let receiver = Receiver { permits, queue, topic, member, max: max as usize, deadline: Instant::now() + wait };
     let jobs = unless(revoked, cluster.receive(receiver.clone())).await?;
+
     let mut lines = Vec::new();
     for job in jobs {
         let receipt = receiver.receipt(&job);
@@ -129,9 +135,11 @@ pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {
     cluster.check_version("settling over HTTP")?;
     let is_ours = queue.number.get() == receipt.queue_number && receipt.member.starts_with(MEMBER);
     ensure!(is_ours, 409, InvalidRecordState, "the receipt belongs to an earlier queue of this name");
+
     let outcome = outcome(&mut call).await?;
     call.rights.confirm(&permit)?;
     call.rights.confirm(&of_topic)?;
+
     let is_renewal = matches!(outcome, Outcome::Renew(_));
     let task = receipt.task();
     let permits = MemberPermits { queue: permit, topic: of_topic };
@@ -161,6 +169,7 @@ async fn outcome(call: &mut Call<'_>) -> Result<Outcome> {
     if !body.is_empty() {
         call.rights.admit(Rate::ProduceBytes, body.len()).await?;
     }
+
     let reason = || String::from_utf8_lossy(&body).into_owned();
     Ok(match &*verb {
         "accept" => Outcome::Accept(v1::Accept { result: Some(body).filter(|body| !body.is_empty()) }),

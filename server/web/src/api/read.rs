@@ -53,12 +53,14 @@ pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
     let wait = call.query.wait()?;
     let before = call.query.text("before")?.as_deref().map(Cursor::parse).transpose()?;
     call.no_body().await?;
+
     let write = if call.wants_object() { Page::into_object } else { Page::into_lines };
     if let Some(count) = wanted.last {
         ensure!(limit.is_none() && wait.is_none(), "last excludes limit and wait");
         return Ok(write(latest(&mut call, &wanted, count, before.as_deref()).await?));
     }
     ensure!(before.is_none(), "before needs last, the number of records");
+
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     let deadline = Instant::now() + wait.unwrap_or_default();
     let partition = wanted.selection.partition;
@@ -68,8 +70,9 @@ pub(super) async fn records(mut call: Call<'_>) -> Result<Reply> {
         let subscription = call.api.streams.subscribe(watch::channel(call.rights).1, wanted).await?;
         timeout_at(deadline, page.wait(subscription, limit)).await.unwrap_or(Ok(()))?;
     }
+
     if page.records.is_empty() && page.is_caught_up {
-        // The page is right without this hint.
+        // The header is only a hint, so a failure to find held offsets is ignored.
         let held = call.api.cluster.held_offsets(&topic).await.unwrap_or_default();
         if (0..).zip(held).any(|(number, held)| held.is_some() && partition.is_none_or(|only| only == number)) {
             return Ok(write(page).with("tidelog-held", "true"));
@@ -86,11 +89,12 @@ pub(super) async fn events(mut call: Call<'_>) -> Result<Reply> {
     if call.head.headers.get("last-event-id").is_some_and(|id| !id.is_empty()) {
         resumed = Some(header(&call.head.headers, "last-event-id").to_owned());
     }
-    // A browser reconnects to its first address, so its cursor is newer than `from` and `last`.
+    // A browser reconnects with its original URL, so the cursor of its last event overrides `from` and `last`.
     if let Some(cursor) = resumed {
         wanted.start = Start::Cursor(Cursor::parse(&cursor)?);
         wanted.last = None;
     }
+
     if call.head.method == Method::HEAD {
         let permit = call.rights.read(&wanted.topic, &wanted.selection, wanted.has_presence)?;
         call.api.cluster.locate(&permit, &wanted.start, wanted.selection.partition).await?;
@@ -160,6 +164,7 @@ async fn stored(call: &mut Call<'_>, wanted: &Wanted, mut limit: u32) -> Result<
         limit -= 1;
         limit > 0 && bytes < bytes_max && cluster.pages.has_room(&mut room, bytes)
     };
+
     let (range, unreadable) = loop {
         let (mut range, gap) = cluster.locate(&permit, start, selection.partition).await?;
         gap.map_or(Ok(()), Err)?;
@@ -192,7 +197,7 @@ impl Page {
             let Some(events) = subscription.next().await else { return subscription.failure.map_or(Ok(()), Err) };
             self.is_caught_up = false;
             for (event, cursor) in events {
-                // The cursor stays before a gap, so the next request reports that.
+                // At a gap, the cursor does not move, so that the next request reports the gap.
                 if limit == 0 || event.name == "reset" {
                     return Ok(());
                 }

@@ -71,7 +71,8 @@ pub(crate) fn error(failure: &Failure) -> Reply {
     }
 }
 
-/// Like [`error`], but lets an `EventSource` retry what may pass. It would give up on any other status than 200.
+/// Like [`error`], but sends a retriable failure to an `EventSource` as an event, because it only reconnects after
+/// status 200.
 pub(crate) fn error_for(head: &Parts, failure: &Failure) -> Reply {
     let is_stream = head.uri.path().ends_with("/events") && header(&head.headers, "accept") == EVENT_STREAM;
     if !is_stream || !failure.is_retriable() {

@@ -19,7 +19,7 @@ use crate::query::Query;
 const RECORDS_MAX: usize = 100_000;
 const HEADERS_MAX: usize = 500_000;
 
-/// The limit with `split`, for stored and skipped values together. The largest body has as many lines of 67 bytes.
+/// The most values of a request with `split`, stored or skipped. The largest body reaches it with lines of 67 bytes.
 const VALUES_MAX: usize = 250_000;
 
 /// How many of the values that `on_invalid=skip` leaves out have their cause in the answer.
@@ -28,7 +28,7 @@ const CAUSES_MAX: usize = 1000;
 /// A value counts as at least this much of a body, because a line of two bytes takes far more as a record.
 const VALUE_BYTES_MIN: usize = 64;
 
-/// Each level of `key_field` parses a part of the value again.
+/// The most levels of `key_field`. They are limited, because each level parses a part of the value again.
 const KEY_FIELD_DEPTH_MAX: usize = 16;
 
 /// How a body holds its records.
@@ -59,7 +59,7 @@ pub(super) struct Records {
     pub(super) causes: BTreeMap<usize, Failure>,
 }
 
-/// A line of a body, and an item of an array that begins in it. Both count from 1.
+/// Where a record is in a body: its line, and its item if an array begins in that line. Both count from 1.
 #[derive(Clone, Copy)]
 pub(super) struct Location {
     line: usize,
@@ -154,6 +154,7 @@ impl Splitter {
             Some(_) => return Err(invalid("on_invalid must be fail or skip")),
         };
         ensure!(!skips_invalid || form.is_split(), "on_invalid=skip needs split");
+
         let key_field = query.text("key_field")?;
         let keeps_partitions = !query.flag("repartition")?;
         let has_values = matches!(form, Form::Whole | Form::Lines | Form::Json);
@@ -167,6 +168,7 @@ impl Splitter {
             form == Form::Whole || common.headers.iter().all(|(name, _)| name != MESSAGE_ID),
             "a queue would drop all lines but one with this message_id; give each line the header {MESSAGE_ID}"
         );
+
         let found = Records { skips_invalid, ..Records::default() };
         Ok(Self { form, key_field, keeps_partitions, common, found, header_count: 0 })
     }
@@ -177,7 +179,8 @@ impl Splitter {
             Form::Lines => self.add_lines(call, &body).await?,
             Form::Json | Form::RecordLines | Form::RecordArray => self.add_json(call, &body).await?,
         }
-        // A log shipper would repeat a refused blank line forever.
+        // With `split`, a body without records is accepted, because a log shipper would retry a refused blank line
+        // forever.
         ensure!(self.form.is_split() || !self.found.records.is_empty(), "the body has no records");
         Ok(self.found)
     }
@@ -240,9 +243,10 @@ impl Splitter {
 
     /// Refuses a body that is compressed, or in UTF-16.
     fn check_plain(&self, body: &[u8]) -> Result<()> {
-        // Such bodies have zero bytes. Without one, only the first line is odd.
+        // Compressed and UTF-16 bodies contain zero bytes. In a body without one, only the first line is invalid, and
+        // can be skipped.
         let may_be_encoded = !self.found.skips_invalid || body.contains(&0);
-        // A log file that was truncated under its writer starts with more zeros than a character has.
+        // Four leading zeros are not UTF-32, but a log file that was truncated while a program was writing to it.
         if may_be_encoded && !body.starts_with(&[0; 4]) { body::check_plain(body) } else { Ok(()) }
     }
 

@@ -26,7 +26,7 @@ pub(super) async fn issue(mut call: Call<'_>) -> Result<Reply> {
     Ok(reply::json(json!({ "ticket": ticket, "expires_ms": expires_ms }).to_string()))
 }
 
-/// Ends the tickets of one issuer for a subject. The issuer itself needs no permission, because it only takes back.
+/// Revokes the tickets of one issuer for a subject. An issuer needs no permission for its own tickets.
 pub(super) async fn revoke(mut call: Call<'_>) -> Result<Reply> {
     let body = call.body(body::SMALL_BYTES_MAX).await?;
     call.rights.full()?.authenticated()?;

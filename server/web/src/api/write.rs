@@ -61,6 +61,7 @@ async fn store(call: &mut Call<'_>, permit: &Permit<WriteTopic>) -> Result<Reply
     let splitter = Splitter::new(&mut call.query, usual, common)?;
     let is_whole = splitter.form == Form::Whole;
     call.check_length()?;
+
     let body =
         call.body(if call.rights.ticket.is_some() { WRITE_BYTES_MAX } else { splitter.form.bytes_max() }).await?;
     let mut records = splitter.split(call, body).await?;
@@ -72,6 +73,7 @@ async fn store(call: &mut Call<'_>, permit: &Permit<WriteTopic>) -> Result<Reply
         call.api.note_invalid(permit, first);
         call.api.cluster.metrics.skipped_records.inc_by(records.skipped_count as u64);
     }
+
     let mut results = String::new();
     let mut first_failure = None;
     let mut may_be_stored = false;
@@ -88,6 +90,7 @@ async fn store(call: &mut Call<'_>, permit: &Permit<WriteTopic>) -> Result<Reply
         results.extend([&result.as_ref().map_or_else(Failure::json, Stored::json), "\n"]);
         first_failure = first_failure.or(result.err());
     }
+
     match first_failure {
         None if call.wants_object() => Ok(reply::json(format!(r#"{{"results":[{}]}}"#, items(&results)))),
         None => Ok(reply::lines(results.into())),
@@ -135,7 +138,7 @@ impl Api {
         self.accept(rights, permit, &mut Records { records: vec![record], ..Records::default() }, idempotency_key).await
     }
 
-    /// Tells the operator, because log shippers do not show the answer.
+    /// Logs a refused write for the operator, because log shippers do not show the answer.
     fn note_invalid(&self, permit: &Permit<WriteTopic>, failure: &Failure) {
         if let Some(requests) = self.invalid_writes.count() {
             let topic = &permit.target().name;
@@ -143,7 +146,8 @@ impl Api {
         }
     }
 
-    /// Takes records in their order, or none if one of them is invalid and may not be skipped.
+    /// Checks all records, and then sends them in their order. Sends none if a record is invalid and may not be
+    /// skipped.
     async fn accept(
         &self,
         rights: &Rights,
@@ -155,6 +159,7 @@ impl Api {
         let name = &permit.target().name;
         rights.admit(Rate::ProduceBytes, request.records.iter().map(bytes_of).sum()).await?;
         self.write_rates.take(rights, request.records.len())?;
+
         let is_missing = || self.cluster.metadata.borrow().topic_by_name(name).is_none();
         if node.config.auto_create_topics && rights.ticket.is_none() && is_missing() {
             let topics = vec![(&TopicSelector::Name(name.clone())).into()];
@@ -164,15 +169,17 @@ impl Api {
         }
         self.cluster.catch_up_with(name, request.records.iter().filter_map(|record| record.partition).max()).await?;
         let topic = self.cluster.topic(permit).await?;
+
         let writer = Writer::new(&self.cluster, permit, &topic, request.records.len() == 1).await?;
         rights.confirm(permit)?;
         request.skip_invalid(|record| writer.check(record))?;
+
         let mut records = std::mem::take(&mut request.records);
         let fingerprint = idempotency_key.map(|key| Fingerprint::new(&rights.name(), key, &topic, &records));
         let mut keyless = fingerprint.as_ref().map(|fingerprint| fingerprint.partition(&topic));
         for (number, record) in records.iter_mut().enumerate() {
             let stamped = rights.stamp(name, record);
-            // The producer would stay with one partition for many requests.
+            // The broker chooses the partition, because the shared producer would keep one partition for many requests.
             if record.key.is_none() && writer.partition(record).is_none() {
                 keyless = keyless.or_else(|| self.cluster.any_led_partition(&topic));
                 record.partition = keyless;
@@ -182,12 +189,13 @@ impl Api {
                 None => failure,
             })?;
         }
+
         if let Some(fingerprint) = fingerprint {
             return Ok(Accepted::Once(OnceWrite::new(&self.cluster, &writer, &topic, &fingerprint, &records)?.into()));
         }
         let mut sent: Vec<Result<Delivery>> = Vec::with_capacity(records.len());
         for record in records {
-            // No record overtakes one that found no room.
+            // After a record has found no room, the later ones fail too, so that none overtakes it.
             sent.push(if let Some(Err(failure)) = sent.last() { Err(failure.clone()) } else { writer.send(&record) });
         }
         Ok(Accepted::Sent(sent))
@@ -205,8 +213,9 @@ pub(super) fn parameters(call: &mut Call<'_>) -> Result<JsonRecord> {
         let (name, value) = header.split_once('=').ok_or_else(|| invalid("header must be NAME=VALUE"))?;
         headers.push((name.to_owned(), Some(value.to_owned().into())));
     }
+
     let delay = query.duration("delay", DELAY_MAX)?;
-    // While clocks disagree, a record is due by the earlier one, and expires by the later one.
+    // The TTL counts from the time at which the record is due.
     let due_ms = after(clock.now_ms(), delay.unwrap_or_default());
     for (name, value) in [
         (DELIVER_AT, delay.map(|delay| after(clock.now_ms(), delay).to_string())),

@@ -15,7 +15,8 @@ use super::{CALL_TIMEOUT, Cluster, Retries, check_partition, no_leader, partitio
 use crate::failure::{Failure, Result, unavailable};
 
 impl Cluster {
-    /// Returns the counts of all partitions. Fails if one has no leader, so that no caller takes it for empty.
+    /// Returns the counts of all partitions. Fails if a partition has no leader, because callers would take its missing
+    /// counts for zero.
     pub(crate) async fn count(&self, permit: &Permit<DescribeGroup>) -> Result<Vec<v1::QueuePartition>> {
         let retries = Retries::new();
         let mut counted = BTreeMap::new();
@@ -63,7 +64,8 @@ impl Cluster {
         answer.map(drop).map_err(Failure::of_change)
     }
 
-    /// Repeats a call until the leader of a partition answers it. Each try consumes its method.
+    /// Repeats a call until the leader of a partition answers it. `method` is a function, because each try consumes a
+    /// [`Method`].
     async fn call_leader<P: Permission<Target = GroupId>, Q: Needs<P> + Clone, R>(
         &self,
         permit: &Permit<P>,
@@ -88,7 +90,7 @@ impl Cluster {
     }
 }
 
-/// This broker has found the queue, so a leader that does not know it lags behind.
+/// Makes a leader's "no such queue" retriable. This broker has found the queue, so the leader's metadata is behind.
 fn of_leader(failure: Failure) -> Failure {
     if failure.code == ErrorCode::GroupIdNotFound { unavailable(failure.message) } else { failure }
 }

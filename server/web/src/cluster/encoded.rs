@@ -1,5 +1,5 @@
-//! Encodes records as JSON. A large record exists once however many readers wait for it, and counts in one budget.
-//! Jobs have a share beyond that budget, so that slow readers cannot stop workers.
+//! Encodes records as JSON. All readers of a large record share one copy, and all copies count against one budget. Jobs
+//! have a further allowance, so that slow readers cannot stop workers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -16,7 +16,7 @@ use crate::failure::{Failure, failure};
 use crate::json::escape_breaks;
 use crate::text::SHARED_BYTES_MIN;
 
-/// Jobs may always take this fraction of the budget.
+/// Jobs may take the budget divided by this, even while other records have used it up.
 const JOB_SHARE: u64 = 4;
 
 /// The large records that wait for the clients of a broker.
@@ -25,7 +25,7 @@ pub(crate) struct EncodedRecords {
     bytes: Gauge,
     /// The part of `bytes` that is jobs.
     job_bytes: Gauge,
-    /// With this many bytes, no further large record is encoded. So the last one may exceed it.
+    /// Once `bytes` reaches this, no further large record is encoded. The last record may therefore exceed it.
     bytes_max: u64,
 }
 
@@ -76,7 +76,8 @@ impl EncodedRecords {
         Some(Bytes::from_owner(Owner(shared)))
     }
 
-    /// Counts the JSON of jobs, which only one client gets.
+    /// Counts the JSON of jobs against the budget until the result is dropped. It is not shared, because only one
+    /// client gets a job.
     pub(crate) fn count(&self, json: String) -> Bytes {
         Bytes::from_owner(Owner(Charged::new(json, vec![self.bytes.clone(), self.job_bytes.clone()])))
     }

@@ -1,4 +1,5 @@
-//! Receives and settles jobs as a detached member, whose locks outlast its streams.
+//! Receives and settles jobs. The broker joins a queue as a detached member, so a job stays locked after the request
+//! that received it has ended.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -36,7 +37,8 @@ pub(super) const WATCHERS_MAX: usize = 2;
 /// How many waiting calls are woken by one that leaves jobs behind.
 const WAKEUPS: usize = 4;
 
-/// How long a call without jobs outlasts its wait while a partition is not served, and how often it asks meanwhile.
+/// While a partition has no leader that serves it, a call without jobs waits this much longer than it was asked to. It
+/// asks again at the interval below.
 const UNSERVED_TIMEOUT: Duration = Duration::from_secs(3);
 const UNSERVED_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -79,7 +81,8 @@ impl Receiver {
 }
 
 impl Cluster {
-    /// Locks jobs. Returns none only if all partitions have none. If the caller leaves, releases what it has locked.
+    /// Locks jobs. The result is empty only if no partition has a job. If the caller leaves first, the jobs are
+    /// released.
     pub(crate) async fn receive(self: &Arc<Self>, receiver: Receiver) -> Jobs {
         let cluster = Arc::clone(self);
         let (mut caller, answer) = oneshot::channel();
@@ -92,18 +95,20 @@ impl Cluster {
             if receipts.is_empty() || taken.await.is_ok() {
                 return;
             }
+
             let Ok((_, topic)) = cluster.find_queue(&receiver.queue.name).await else { return };
             for receipt in receipts {
                 let topic = Arc::clone(&topic);
                 let own = Arc::clone(&cluster);
                 let release = v1::Release::default();
                 let permits = receiver.permits.clone();
-                // If this fails, the lock ends by its time.
+                // If the release fails, the lock still expires.
                 let release =
                     async move { drop(own.settle(&permits, &topic, &receipt, Outcome::Release(release)).await) };
                 cluster.home.spawn_for_client(release);
             }
         });
+
         let jobs = answer.await.map_err(|_| Failure::stopping())?;
         // The task has ended if there are no jobs.
         let _ = take.send(());
@@ -120,11 +125,12 @@ impl Cluster {
             if current.number != queue.number {
                 return Err(unavailable("the queue was deleted and created again"));
             }
+
             let mut leaders = self.leaders(&topic);
             let mut failure = None;
             let began = Instant::now();
             members.retain(|member| leaders.contains(&member.broker));
-            // No partition waits for the backlog of another.
+            // In a fixed order, the backlog of the first leader would starve the partitions of the others.
             fastrand::shuffle(&mut leaders);
             for leader in leaders {
                 if caller.is_closed() || !jobs.is_empty() && began.elapsed() > GATHER_TIME_MAX {
@@ -138,6 +144,7 @@ impl Cluster {
                     Err(error) => failure = Some(error),
                 }
             }
+
             let is_served = members.iter().map(|it| it.served_partitions).sum::<usize>() >= topic.partitions.len();
             let now = Instant::now();
             if !jobs.is_empty() || is_served && now >= deadline {
@@ -150,6 +157,7 @@ impl Cluster {
                 let unserved = || unavailable("no leader serves a partition of the queue, which may have jobs");
                 return Err(failure.unwrap_or_else(unserved));
             }
+
             let wait = async {
                 if turn.is_none() && now < deadline {
                     turn = timeout_at(deadline, self.turn(queue, &mut members)).await.ok().flatten();
@@ -235,7 +243,8 @@ impl Cluster {
         check.await.map_err(|error| if let QueueError::Call(error) = error { error.into() } else { invalid(error) })
     }
 
-    /// Waits without streams for a turn to watch a queue. Returns `None` if the call should ask once without a turn.
+    /// Waits for a turn to watch the leaders of a queue, and closes the call's streams if no turn is free. Returns
+    /// `None` if another call has left jobs behind: this call then asks once without a turn.
     async fn turn(&self, queue: &Queue, members: &mut Vec<Member>) -> Option<OwnedSemaphorePermit> {
         let turns = self.watchers.of(queue.name.to_string());
         let wakeups = self.wakeups.of(queue.name.to_string());
@@ -279,7 +288,8 @@ impl Member {
         Ok(timeout(CALL_TIMEOUT, self.responses.next()).await?.ok_or(CallError::NoLeader)??)
     }
 
-    /// Adds the jobs that are available now. No credit is left afterwards, so no job arrives that would get no caller.
+    /// Adds the jobs that are available now. The leader then sends no more, so it locks no job that no caller would
+    /// get.
     async fn take(&mut self, max: usize, jobs: &mut Vec<v1::DeliveredRecord>) -> Result<()> {
         if !self.may_have_jobs || jobs.len() >= max {
             return Ok(());

@@ -18,10 +18,10 @@ use super::reader::bytes_of;
 /// Beyond this size of the index, its oldest blocks are dropped.
 const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What a block takes beside its keys.
+/// The memory of a block, without its keys.
 const BLOCK_MEMORY_BYTES: usize = 200;
 
-/// A block ends with the batch at which it has this much of the log.
+/// A block ends after the batch with which its records reach this size.
 const BLOCK_BYTES: usize = 256 * 1024;
 
 /// A smaller block is kept only if it closes a gap. Callers that poll would otherwise fill the index.
@@ -71,7 +71,7 @@ struct Block {
     hashes: Box<[u32]>,
 }
 
-/// The offsets that a search reads next. They are empty if it has only skipped others.
+/// The offsets that a search reads next. The range is empty if the lookup has only skipped blocks.
 pub(super) struct Span {
     pub(super) offsets: Range<u64>,
     /// Whether the offsets lie within one block, and so take few bytes.
@@ -82,7 +82,7 @@ pub(super) struct Span {
 pub(crate) struct Indexer<'a> {
     index: &'a KeyIndex,
     identity: LogIdentity,
-    /// As it was at the start of the block; `None` without a leader.
+    /// The partition's leader and epoch at the start of the block; `None` without a leader.
     log: Option<Log>,
     start: u64,
     hashes: Vec<u32>,
@@ -130,6 +130,7 @@ impl KeyIndex {
                 Direction::Backward => rest.end = offsets.start,
             }
         }
+
         let reached = if direction == Direction::Forward { rest.start } else { rest.end };
         Span { offsets: reached..reached, is_indexed: true }
     }
@@ -171,7 +172,8 @@ impl Indexer<'_> {
 }
 
 impl State {
-    /// Returns the offsets of the block that holds an offset, with that block, or else those of the gap around it.
+    /// Returns the range of the block that holds an offset, and that block. If no block holds it, returns the range of
+    /// the gap.
     fn around(&self, at: LogOffset) -> (Range<u64>, Option<&Block>) {
         let earlier = self.blocks.range(LogOffset { offset: 0, ..at }..=at).next_back();
         if let Some((first, block)) = earlier.filter(|(_, block)| block.end > at.offset) {
@@ -182,7 +184,8 @@ impl State {
         (start..later.map_or(u64::MAX, |(first, _)| first.offset), None)
     }
 
-    /// Adds the first part of a block that no other covers.
+    /// Adds a block, cut to its first range that no other block covers. Then drops the oldest blocks if the index is
+    /// too large.
     fn insert(&mut self, mut first: LogOffset, mut block: Block) {
         while first.offset < block.end {
             let (around, known) = self.around(first);
@@ -196,6 +199,7 @@ impl State {
             self.order.push_back(first);
             break;
         }
+
         while self.memory_bytes > MEMORY_BYTES_MAX
             && let Some(oldest) = self.order.pop_front()
         {

@@ -16,7 +16,7 @@ use super::{CALL_TIMEOUT, Cluster, PATIENCE, Retries, check_partition, no_leader
 use crate::cursor::{Cursor, Start};
 use crate::failure::{Failure, Result, ensure, failure, unavailable};
 
-/// The cursor of more partitions may not fit into an address.
+/// With more partitions, a cursor may be too long for a URL.
 const PARTITIONS_MAX: usize = 1000;
 
 /// A new reader of a compacted topic has `delete_retention_ms` to reach the end, and at least this long.
@@ -51,7 +51,8 @@ struct Bounds {
     first: u64,
     /// The last stable offset, up to which records are delivered.
     stable: u64,
-    /// The high watermark, up to which positions exist. It is `stable` if the start is not beyond that.
+    /// The high watermark, up to which a start is valid. It is only looked up if the start may be beyond `stable`, and
+    /// equals `stable` otherwise.
     end: u64,
     /// The offset of the start's time, or the one from which the start counts back.
     anchor: u64,
@@ -82,8 +83,8 @@ impl Range {
 }
 
 impl Cluster {
-    /// Returns the range from `start` to the current end, in one partition or in all. If the log lacks that start,
-    /// returns what is left of the range, and the reason.
+    /// Returns the range from `start` to the current end, in one partition or in all. If the log no longer has that
+    /// start, the range begins at the nearest offset, and the failure beside it describes the gap.
     pub(crate) async fn locate(
         &self,
         permit: &Permit<ReadTopic>,
@@ -103,7 +104,9 @@ impl Cluster {
                 topic.partitions.len() <= PARTITIONS_MAX,
                 "HTTP reads topics of at most {PARTITIONS_MAX} partitions"
             );
-            // A leader that was just replaced reports an old end. It steps down long before this time is over.
+
+            // A leader that was just replaced reports an old end, which would look like lost records. By this time, it
+            // has stepped down.
             let trusts_end = retries.0.elapsed() > PATIENCE * 2 / 3;
             let located = self.bounds(permit, &topic, start, partition).await.and_then(|bounds| {
                 let (mut range, gap) = resolve(permit.clone(), topic, start, partition, &bounds, trusts_end)?;
@@ -121,14 +124,15 @@ impl Cluster {
         }
     }
 
-    /// Notes whether a reader resumes below expired tombstones. A new reader passes such offsets too, but has not seen
-    /// the deleted records. Its cursor therefore carries the time of its start.
+    /// Notes whether compaction may have removed tombstones that a resuming reader has not seen. A new reader needs
+    /// none for the records that were deleted before it started, so its cursor carries the time of its start.
     fn check_tombstones(&self, range: &mut Range, resumed: Option<&Cursor>, bounds: &[Bounds]) {
         let node = self.node();
         let settings = node.defaults().settings(&range.topic.configs);
         if range.is_empty() || !settings.cleanup_policy.compacts() || !node.plane.has_fourth_version() {
             return;
         }
+
         let now_ms = node.clock().now_ms();
         let oldest_start_ms = now_ms.saturating_sub_unsigned(settings.delete_retention_ms.max(FIRST_READ_MS_MIN));
         let started_ms = resumed.map_or(Some(now_ms), |cursor| cursor.started_ms);
@@ -147,13 +151,14 @@ impl Cluster {
 
     /// Like [`Cluster::held_offsets`], but always asks the leaders, because a follower learns of a transaction later.
     pub(crate) async fn held_offsets_at_leaders(&self, topic: &Topic) -> Result<Vec<Option<u64>>> {
-        // In this order, a record that arrives in between does not seem to be held.
+        // The high watermarks are read first. Otherwise a record that arrives between the two calls would seem to be
+        // held.
         let ends = self.offsets(topic, &Start::BeforeEnd(0), v1::IsolationLevel::ReadUncommitted).await?;
         let stable = self.offsets(topic, &Start::BeforeEnd(0), v1::IsolationLevel::ReadCommitted).await?;
         Ok(stable.into_iter().zip(ends).map(|(stable, all)| (stable.end < all.end).then_some(stable.end)).collect())
     }
 
-    /// Checks whether this broker has a replica of a partition, and that has no open transaction.
+    /// Checks that this broker has a replica of the partition, in which no transaction is open.
     fn is_stable_here(&self, topic: &Topic, partition: u32) -> bool {
         let table = self.node().plane.table.load();
         table.partition(&TopicSelector::Id(topic.id), PartitionId::new(partition)).is_ok_and(|hosted| {
@@ -179,6 +184,7 @@ impl Cluster {
             tombstone_horizon,
         };
         let mut all: Vec<_> = listed.into_iter().map(of).collect();
+
         let may_be_unstable = |(partition, bounds): (usize, &Bounds)| match start {
             Start::Cursor(cursor) => cursor.offsets.get(partition) > Some(&bounds.stable),
             Start::Offset(offset) => *offset > bounds.stable,
@@ -210,6 +216,7 @@ impl Cluster {
         let mut places =
             [v1::NamedOffset::Earliest, v1::NamedOffset::Latest].map(|it| Place::Named(it.into())).to_vec();
         places.extend(if let Start::Time(ms) = start { Some(Place::TimestampMs(*ms.max(&0))) } else { None });
+
         let mut all = vec![None::<Listed>; topic.partitions.len()];
         let selector = TopicSelector::Id(topic.id);
         for leader in self.leaders(topic) {
@@ -228,6 +235,7 @@ impl Cluster {
                     slots.push((partition as usize, place));
                 }
             }
+
             let call = self.client.ask(leader, broker_client::LIST_OFFSETS, request);
             for ((partition, place), result) in slots.into_iter().zip(timeout(CALL_TIMEOUT, call).await??.results) {
                 match result.result {
@@ -292,6 +300,7 @@ fn resolve(
             Start::BeforeEnd(count) => anchor.saturating_sub(*count).max(first),
             Start::Time(_) => anchor.clamp(first, end),
         };
+
         if position < first {
             gap = Some(failure!(
                 410,
@@ -310,6 +319,7 @@ fn resolve(
         positions.push(position.clamp(first, end));
         ends.push(stable);
     }
+
     let cursor = Cursor::new(topic.id, positions);
     let has_cold = offsets.iter().any(|bounds| bounds.local_start > 0);
     let local_starts = if has_cold { offsets.iter().map(|bounds| bounds.local_start).collect() } else { Vec::new() };

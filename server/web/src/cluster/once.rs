@@ -1,4 +1,5 @@
-//! Idempotent writes. Each batch gets an ID that any broker derives alike from the request, and leaders drop repeats.
+//! Idempotent writes. Every broker derives the same ID for a batch from the request, and leaders drop a batch whose ID
+//! they have stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -44,7 +45,7 @@ pub(crate) struct Fingerprint {
     name: Sha256,
     /// Also covers the values.
     content: Sha256,
-    /// That of each record.
+    /// The route of each record, in the order of the request.
     routes: Vec<Route>,
 }
 
@@ -98,6 +99,7 @@ impl Fingerprint {
             add_field(&mut name, key);
             name.update(partition.unwrap_or(u32::MAX).to_be_bytes());
         }
+
         let mut content = name.clone();
         let mut routes = Vec::with_capacity(records.len());
         for (index, record) in (0..).zip(records) {
@@ -115,7 +117,8 @@ impl Fingerprint {
         u32::from_be_bytes(first_bytes(self.name.clone())) % topic.partition_count()
     }
 
-    /// Narrows the fingerprint to the records of one partition, which are others once the topic has grown.
+    /// Returns the fingerprint of the records that go to one partition. After the topic has grown, a retry may send
+    /// other records there, and they must get another ID.
     fn of_part(&self, records: &[&JsonRecord], indexes: &[usize]) -> PartFingerprint {
         let mut name = self.name.clone();
         let targets = records.iter().zip(indexes).map(|(record, index)| (record.key.as_deref(), self.routes[*index]));
@@ -163,7 +166,8 @@ impl OnceWrite {
             let mut batches = Vec::new();
             let mut start = 0;
             while start < own.len() {
-                // The ID depends on how many records fit, and always has the same length.
+                // The ID depends on how many records fit. All IDs have the same length, so a trial batch with any ID
+                // finds that number.
                 let taken = start..start + fill(writer, &own[start..], WriteId::default(), now_ms)?.len();
                 start = taken.end;
                 let id = fingerprint.id(&taken);
@@ -198,7 +202,8 @@ impl OnceWrite {
         indexed.into_iter().map(|(_, result)| result).collect()
     }
 
-    /// Sends one batch after another. None overtakes one that has failed.
+    /// Sends the batches of a partition one after another, and stops at the first failure, so that records keep their
+    /// order.
     async fn send_part(&self, cluster: &Cluster, part: &Part) -> Vec<Result<Stored>> {
         let mut results = Vec::with_capacity(part.indexes.len());
         for batch in &part.batches {
@@ -241,6 +246,7 @@ impl OnceWrite {
                 break failure;
             }
         };
+
         if may_be_stored && failure.status != 422 {
             // A WebSocket has no status, so the code must say that the outcome is unknown.
             return Err(Failure { status: 504, code: ErrorCode::RequestTimedOut, ..failure });
@@ -263,6 +269,7 @@ impl OnceWrite {
             record_batch: batch.clone().into_bytes(),
             ..Default::default()
         };
+
         let unknown = |cause: &str| failure!(504, RequestTimedOut, "the record may be stored: {cause}");
         let answer = timeout(CALL_TIMEOUT, cluster.once.batches.send(&self.permit, &address, batch)).await;
         let answer = answer.map_err(|_| unknown("the leader has not answered in time"))?;

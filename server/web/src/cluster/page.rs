@@ -33,13 +33,13 @@ const READS_MAX: usize = 32;
 /// A search backwards may keep its turn for seconds, so such searches get only some of the turns.
 const BACKWARD_READS_MAX: usize = READS_MAX / 2;
 
-/// The same holds for pages from the object store, which may be slow or down.
+/// Reads from the object store also get only some of the turns, because the store may be slow or down.
 const COLD_READS_MAX: usize = READS_MAX / 2;
 
 const PAGE_BYTES: usize = 1024 * 1024;
 
-/// While this many pages wait for their clients, further ones are small. So stalled clients neither fill the memory,
-/// nor lock out others.
+/// While this many full pages wait for their clients, further pages are small. Stalled clients can therefore neither
+/// fill the memory nor block other clients.
 const FULL_PAGES_MAX: usize = 64;
 const SMALL_PAGE_BYTES: usize = 32 * 1024;
 
@@ -75,7 +75,7 @@ pub(crate) struct PageRoom(pub(crate) Option<OwnedSemaphorePermit>);
 /// Takes a record's partition, its JSON, and the offsets after it. Returns whether the page has room for another.
 pub(crate) type Take<'a> = &'a mut (dyn FnMut(u32, Bytes, &[u64]) -> bool + Send);
 
-/// Takes a record with its topic and partition. Returns whether it wants an older one.
+/// Takes a record with its topic and partition. Returns whether the caller wants an older record too.
 pub(crate) type TakeOlder<'a> = &'a mut (dyn FnMut(&Topic, u32, &RecordView<'_>) -> Result<bool> + Send);
 
 pub(crate) struct History {
@@ -125,8 +125,9 @@ impl Pages {
 }
 
 impl Cluster {
-    /// Passes the next selected records to `take`, and moves the range behind them. Returns what it has left out.
-    /// Fails only if it has made no progress. Locating the range again then finds out whether records were deleted.
+    /// Passes the next selected records to `take`, advances the range past them, and returns what it has skipped. Fails
+    /// only if it has made no progress; the caller then locates the range again, which shows whether records were
+    /// deleted.
     pub(crate) async fn page(
         &self,
         range: &mut Range,
@@ -181,6 +182,7 @@ impl Cluster {
             if before.is_none() {
                 range.cursor = first_search_start(&range);
             }
+
             let turn = self.pages.turn(visitor.clone(), ReadKind::Backward).await?;
             let deadline = Instant::now() + SEARCH_TIME_MAX;
             let mut visit = |partition, record: &RecordView<'_>, _: &[u64]| take(&range.topic, partition, record);
@@ -188,6 +190,7 @@ impl Cluster {
             let searched = search.run(&mut visit, |_| Instant::now() >= deadline).await;
             let (offsets, skipped) = search.finish();
             drop(turn);
+
             match searched {
                 Ok(()) => {
                     let unreadable = skipped.unreadable;
@@ -201,7 +204,7 @@ impl Cluster {
         }
     }
 
-    /// Returns what the log still has before a cursor.
+    /// Returns the range from the start of the log to a cursor, or to the end.
     async fn range_before(
         &self,
         permit: &Permit<ReadTopic>,
@@ -219,6 +222,7 @@ impl Cluster {
             UnknownTopicId,
             "the cursor belongs to another topic, or to a topic {name} that was deleted"
         );
+
         if let Some(before) = before {
             let mut ends = range.cursor.offsets.clone();
             for (partition, offset) in before.offsets.iter().enumerate() {
@@ -270,7 +274,7 @@ impl Cluster {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let mut reader = self.reader(permit, offsets, Some(ends)).await?;
         while let Some(batch) = batch_before(deadline, &mut reader).await? {
-            // The reader finds its topic by name.
+            // The reader finds its topic by name, so it could be reading a new topic of the same name.
             self.metadata.borrow().topic(topic.id).ok_or_else(|| unavailable("the topic was deleted"))?;
             let partition = batch.partition().get();
             for record in batch.records().map_err(unreadable)?.views() {
@@ -298,8 +302,8 @@ impl Cluster {
     }
 }
 
-/// Returns the ends to read up to: that of a random partition, and then all. A caller that is slower than one partition
-/// would otherwise never see the others.
+/// Returns the end offsets of each round of reading: the first round reads one random partition, and the second reads
+/// all. Otherwise a caller that cannot keep up with one partition would never see the others.
 fn rounds(range: &Range) -> Vec<Vec<u64>> {
     let mut first = range.cursor.offsets.clone();
     let ends = range.end.offsets.clone();

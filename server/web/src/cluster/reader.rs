@@ -5,7 +5,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::failure::{Failure, Result, failure, unavailable};
 
-/// What a record costs to look at, beside its bytes.
+/// The size that each record counts for beside its bytes, so that empty records count too.
 const RECORD_BYTES: usize = 16;
 
 impl From<ConsumeError> for Failure {

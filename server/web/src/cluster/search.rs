@@ -30,7 +30,8 @@ const LANE_FOUND_BYTES_MIN: usize = 8 * 1024;
 const PIECE_BYTES_MIN: usize = 256 * 1024;
 const PIECE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Backwards, a lane must guess how many records a piece has. This is its first guess, and the most that one grows.
+/// A search backwards must guess how many records fill a piece. This is the first guess, and the largest factor by
+/// which a guess grows.
 const PIECE_RECORDS: u64 = 16;
 
 /// Takes a record's partition, the record, and the offsets beyond it. Returns whether it wants another.
@@ -56,11 +57,12 @@ struct Lane {
     unread: ops::Range<u64>,
     /// The records that wait for their turn, in the direction of the search.
     found: VecDeque<Found>,
-    /// The lowest rank in the last piece, which stands for that of the unread records.
+    /// The lowest rank in the last piece. It is the estimate for the records that the lane has not read.
     rank: i128,
     piece_bytes: usize,
     piece_records: u64,
-    /// Whether a piece was read. No record is visited before all lanes have one, so a search does not stop earlier.
+    /// Whether the lane has read a piece. No record is visited until all lanes have, so the search does not stop before
+    /// then.
     is_started: bool,
 }
 
@@ -136,7 +138,7 @@ impl<'a> Search<'a> {
         (self.offsets, self.skipped)
     }
 
-    /// Returns the lanes. Of two with the same rank, the first has its turn.
+    /// Returns a lane for each partition. If two lanes have the same rank, the earlier one in the list goes first.
     fn lanes(&self) -> Vec<Lane> {
         let mut lanes = Vec::new();
         for (partition, (start, end)) in (0..).zip(self.range.cursor.offsets.iter().zip(&self.range.end.offsets)) {
@@ -186,6 +188,7 @@ impl<'a> Search<'a> {
         if self.direction == Direction::Backward {
             self.mind_local_start(lane.partition, &mut span)?;
         }
+
         let piece = self.read_piece(lane, &span, found_bytes_max).await?;
         lane.is_started = true;
         lane.piece_bytes = PIECE_BYTES_MAX.min(lane.piece_bytes * 4);
@@ -207,7 +210,8 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Keeps a search backwards on the brokers while they have unread records, and then counts it as a cold read.
+    /// Ends a span at the local start of its partition, so that a search backwards reads all local records first. Below
+    /// that start, takes a turn for the object store.
     fn mind_local_start(&mut self, partition: u32, span: &mut Span) -> Result<()> {
         let local_start = self.range.local_starts.get(partition as usize).copied().unwrap_or(0);
         if span.offsets.end > local_start {
@@ -218,12 +222,14 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Reads a span from its start. Of too many selected records, keeps those that come first in the search.
+    /// Reads a span from its start. If the selected records exceed `found_bytes_max`, keeps those that the search
+    /// visits first.
     async fn read_piece(&mut self, lane: &Lane, span: &Span, found_bytes_max: usize) -> Result<Piece> {
         let mut piece = Piece { offsets: span.offsets.clone(), ..Piece::default() };
         if span.offsets.is_empty() {
             return Ok(piece);
         }
+
         let read_bytes_max = match self.direction {
             Direction::Forward => lane.piece_bytes,
             Direction::Backward if span.is_indexed => usize::MAX,
@@ -258,6 +264,7 @@ impl<'a> Search<'a> {
         let rank = if self.direction == Direction::Forward { time } else { -time };
         piece.read_bytes += bytes;
         piece.lowest_rank = Some(piece.lowest_rank.map_or(rank, |lowest| lowest.min(rank)));
+
         let verdict = self.selection.judge(partition, record);
         if verdict != Verdict::Selected {
             self.skipped.bytes += bytes;
@@ -268,6 +275,7 @@ impl<'a> Search<'a> {
             Verdict::Selected if size_of::<Found>() + bytes <= found_bytes_max => Content::Kept(copy(record)),
             Verdict::Selected => Content::TooLarge,
         };
+
         let memory_bytes = size_of::<Found>() + if matches!(content, Content::Kept(_)) { bytes } else { 0 };
         piece.found.push_back(Found { offset: record.offset.get(), rank, content, memory_bytes });
         piece.found_bytes += memory_bytes;
@@ -297,7 +305,7 @@ impl<'a> Search<'a> {
 
     async fn next_batch(&self, reader: &mut Consumer) -> Result<Option<ConsumedBatch>> {
         let batch = batch_before(Instant::now() + CALL_TIMEOUT, reader).await?;
-        // The reader finds its topic by name.
+        // The reader finds its topic by name, so it could be reading a new topic of the same name.
         self.cluster
             .metadata
             .borrow()

@@ -20,11 +20,11 @@ use crate::failure::{Result, ensure, failure, invalid, unavailable};
 /// The buffer of a producer has room for the largest request.
 const BUFFER_BYTES_MIN: usize = 64 * 1024 * 1024;
 
-/// No batch adds more than this to its only record, and no header to its name and value.
+/// Upper bounds of what the encoding adds: a batch to its only record, and a header to its name and value.
 const BATCH_OVERHEAD_BYTES: usize = 128;
 const HEADER_OVERHEAD_BYTES: usize = 10;
 
-/// The years 2001 to 2286 in seconds. As milliseconds, they are early in 1970.
+/// Timestamps that were probably meant as seconds: the years 2001 to 2286. Read as milliseconds, they lie in 1970.
 const SECONDS: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
 
 /// The producers that all callers share.
@@ -46,7 +46,8 @@ pub(crate) struct Writer<'a> {
     pub(super) limits: ProduceLimits,
     producer: OwnProducer,
     pub(super) permit: &'a Permit<WriteTopic>,
-    /// The partitions that store nothing, and must leave the rest of the buffer to others.
+    /// The partitions that are not storing their records. They get no more, so that the shared buffer keeps room for
+    /// the others.
     congested: Vec<PartitionId>,
 }
 
@@ -93,7 +94,8 @@ impl Producers {
 }
 
 impl<'a> Writer<'a> {
-    /// Returns a writer. At a full queue or disk, a single record fails, and several wait, to keep their order.
+    /// Returns a writer. If a queue or a disk is full, a single record fails at once. Several records wait instead,
+    /// because they must keep their order.
     pub(crate) async fn new(
         cluster: &'a Cluster,
         permit: &'a Permit<WriteTopic>,
@@ -128,7 +130,8 @@ impl<'a> Writer<'a> {
         let is_in_seconds = record.timestamp_ms.is_some_and(|ms| SECONDS.contains(&ms));
         ensure!(!is_in_seconds, 400, InvalidTimestamp, "timestamp_ms is in 1970; for seconds, use the field timestamp");
         check_partition(self.topic, record.partition)?;
-        // The caller has chosen a partition for a record without a key, unless none has a leader.
+
+        // A record without a key has been given a partition by now, unless no partition has a leader.
         let partition = self.partition(record).unwrap_or(PartitionId::new(0));
         if self.node.is_out_of_reach(LogIdentity { topic_id: self.topic.id, partition }) {
             return Err(no_leader(self.topic, partition.get()));
@@ -136,12 +139,14 @@ impl<'a> Writer<'a> {
         let has_room =
             self.congested.is_empty() || self.partition(record).is_some_and(|it| !self.congested.contains(&it));
         ensure!(has_room, 503, Overloaded, "too many records of topic {name} wait for this partition");
+
         if bytes_of(record) + BATCH_OVERHEAD_BYTES <= limits.batch_bytes_max as usize
             && record.headers.len() <= limits.headers_max as usize
             && record.timestamp_ms.is_none_or(|ms| (limits.timestamp_ms_min..=limits.timestamp_ms_max).contains(&ms))
         {
             return Ok(());
         }
+
         let key = record.key.as_deref();
         let value = record.value.as_deref();
         let headers = &headers_of(record);
@@ -160,7 +165,7 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Returns the partition of a record, unless any will do.
+    /// Returns the partition of a record; `None` if it may go to any partition.
     pub(crate) fn partition(&self, record: &JsonRecord) -> Option<PartitionId> {
         let id = || message_id(record);
         let hashed = || Some(partition_for_key(record.key.as_ref().or_else(id)?, self.topic.partition_count()));

@@ -61,6 +61,7 @@ impl Logins {
         if gate.config.tls == TlsMode::Required && !origin.is_encrypted {
             return Err(self.refuse(from, "this broker requires TLS: use https://"));
         }
+
         let header = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
         let of = |scheme| header.filter(|(it, _)| it.eq_ignore_ascii_case(scheme)).map(|(_, text)| text.trim());
         if let Some(ticket) = ticket.or(of("bearer").filter(|token| token.starts_with(ticket::PREFIX))) {
@@ -75,6 +76,7 @@ impl Logins {
             ClusterAuthorizationFailed,
             "the port for pages accepts only tickets; other callers use the main port"
         );
+
         let has_none = header.is_none() && origin.certificate.is_none() && origin.certificate_fault.is_none();
         let caller = match of("basic") {
             Some(encoded) => Box::pin(self.basic(encoded, from)).await?,
@@ -121,6 +123,7 @@ impl Logins {
         let identify = |token: Option<&str>| Ok(gate.authenticate(token, origin, call, false)?);
         let decoded = Secret::new(String::from_utf8_lossy(&BASE64.decode(encoded).unwrap_or_default()));
         let (user, password) = decoded.expose().split_once(':').unwrap_or_default();
+
         // A proxy in front of an open cluster may have its own users.
         let is_known = Name::new(user).is_ok_and(|name| gate.security().borrow().users.contains_key(&name));
         if !is_known && gate.requirement() != Requirement::Login {
@@ -132,6 +135,7 @@ impl Logins {
         if !origin.is_encrypted {
             return Err(self.refuse(from, "a password needs TLS: use https://, or a token"));
         }
+
         // The address is part of the hash, so that the cache tells no other client whether it has guessed right.
         let hash = keyed_hash(&self.key, &[origin.address.to_string().as_bytes(), encoded.as_bytes()]);
         let is_fresh = |since: &Instant| since.elapsed() < gate.config.session_lifetime / 2;
@@ -139,6 +143,7 @@ impl Logins {
         if let Some(Ok(caller)) = known.map(|session| identify(Some(session.expose()))) {
             return Ok(caller);
         }
+
         self.sessions.lock().retain(|it| it.0 != hash);
         let session = gate.check_password(user, Secret::new(password), (origin.address, call)).await?;
         let mut sessions = self.sessions.lock();

@@ -1,7 +1,8 @@
 //! The revoked tickets, as this broker has read them from `__presence`. Does no I/O.
 //!
-//! A ticket holds the offset up to which its broker had read that topic. Each revocation of its visitor from that
-//! offset on applies to it. No clock decides that, so no earlier ticket escapes.
+//! A ticket holds the offset up to which the issuing broker had read that topic. Every revocation of its visitor at or
+//! after that offset applies to the ticket. Offsets decide instead of times, so a wrong clock cannot keep a revoked
+//! ticket valid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,7 @@ const KEPT: Duration = Duration::from_secs(2 * 3600);
 
 const PER_ISSUER_MAX: usize = 100_000;
 
-/// A revocation wakes one in this many streams.
+/// Streams wait in this many groups, by the hash of their visitor, so that a revocation wakes only one group.
 const WAKEUP_COUNT: usize = 1024;
 
 pub(crate) struct Revocations {

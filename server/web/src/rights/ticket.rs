@@ -53,7 +53,8 @@ struct Grant {
     presence: bool,
 }
 
-/// Limits the writes of each subject. Holds the time until which it has spent its rate.
+/// Limits the rate of writes of each subject. Holds, for each subject, the time at which its earlier writes no longer
+/// count.
 #[derive(Default)]
 pub(crate) struct WriteRates(Mutex<HashMap<String, Instant>>);
 
@@ -72,6 +73,7 @@ impl Logins {
             json["grants"].to_string().len() <= GRANTS_BYTES_MAX,
             "the grants have more than {GRANTS_BYTES_MAX} bytes; grant a prefix instead of many keys"
         );
+
         for grant in &scope.grants {
             let topic = topic_name(&grant.topic)?;
             ensure!(
@@ -85,6 +87,7 @@ impl Logins {
             grant.read.then(|| on_topic::<ReadTopic>(access, &topic)).transpose()?;
             grant.write.then(|| on_topic::<WriteTopic>(access, &topic)).transpose()?;
         }
+
         let conditions = Conditions { scope: json.to_string(), revocable_from };
         Ok(issuer.gate.issue_ticket(&self.cluster_id, &issuer.caller, after(now_ms(), lifetime), conditions)?)
     }
@@ -158,6 +161,7 @@ impl WriteRates {
             InvalidRequest,
             "a ticket writes at most {WRITES_PER_SECOND} records at once"
         );
+
         let now = Instant::now();
         let mut subjects = self.0.lock();
         if subjects.len() == subjects.capacity() {

@@ -63,7 +63,8 @@ pub(super) async fn serve(server: Arc<Server>, stream: Stream, origin: Arc<Origi
     }
 }
 
-/// Serves requests until a reply needs the connection. Sends its head, and returns it with the bytes that were read ahead.
+/// Serves requests until a reply needs the connection for itself, and sends the head of that reply. Returns the
+/// connection, the bytes that hyper has read ahead, and the reply.
 async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Option<(Stream, Vec<u8>, Reply)> {
     let idle_since = Mutex::new(Some(Instant::now()));
     let exchange = &Exchange {
@@ -83,6 +84,7 @@ async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Opt
     let stream = Connection { stream, end: exchange.input_end.clone() };
     let mut connection =
         http1::Builder::new().max_buf_size(BUFFER_BYTES).serve_connection(TokioIo::new(stream), service);
+
     let mut stopping = server.home.stopping.subscribe();
     let mut is_stopping = false;
     loop {
@@ -98,6 +100,7 @@ async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Opt
             () = sleep(IDLE_TIMEOUT.checked_sub(idle).filter(|left| !left.is_zero())?) => {}
         }
     }
+
     let parts = connection.into_parts();
     let mut reply = exchange.last.lock().take()?;
     let mut stream = parts.io.into_inner().stream;
@@ -126,6 +129,7 @@ impl Exchange<'_> {
             let text = Content::Whole(((self.server.signpost)(request.headers()) + API_HINT).into());
             reply::new(400, text).with("content-type", "text/plain; charset=utf-8").with("connection", "close")
         };
+
         *self.idle_since.lock() = Some(Instant::now());
         self.input_end.show();
         *reply.version_mut() = version;
@@ -144,7 +148,7 @@ impl Exchange<'_> {
     }
 }
 
-/// Checks whether a request is worth finishing without its client.
+/// Checks whether a request must be finished even if its client stops sending.
 fn is_write(request: &Request<Incoming>) -> bool {
     request.method() == Method::POST && !request.uri().path().trim_end_matches(".json").ends_with("/receive")
 }

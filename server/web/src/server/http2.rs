@@ -48,6 +48,7 @@ async fn exchange(
     let Content::Events(mut subscription) = content else {
         return sender.send(Response::from_parts(head, if is_head { Body::empty() } else { whole(content) })).ok();
     };
+
     let (chunks, mut receiver) = mpsc::channel::<Bytes>(1);
     let mut start = reply::RETRY;
     let frame = |chunk| Ok::<_, Infallible>(Frame::data(chunk));

@@ -11,8 +11,8 @@ use crate::api::tokens;
 
 /// Returns the origin of a request, if that is not the other end of its connection.
 ///
-/// Each proxy appends its client to `X-Forwarded-For`. The last address that is no trusted proxy is thus the caller,
-/// and all before it is the caller's own text.
+/// Each proxy appends its client to `X-Forwarded-For`, so the last address that is not a trusted proxy is the caller.
+/// The addresses before it come from the caller, and cannot be trusted.
 pub(super) fn forwarded(config: &BrokerConfig, peer: &Origin, headers: &HeaderMap) -> Option<Arc<Origin>> {
     let mut hops = tokens(headers, "x-forwarded-for");
     let mut address = peer.address;

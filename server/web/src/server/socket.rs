@@ -115,8 +115,10 @@ pub(super) async fn serve(
     let config = config.max_message_size(bytes_max).max_frame_size(bytes_max);
     let (sink, mut input) =
         Box::pin(Socket::from_partially_read(stream, unread, Role::Server, Some(config))).await.split();
+
     let output = Arc::new(Output::new(Arc::clone(&server), origin, sink));
-    // The first rights count the socket for its subject, so they outlast a renewal of the ticket.
+
+    // `rights` holds this socket's place in the limit of its subject, so it is kept even after the ticket is renewed.
     let current = watch::Sender::new(Arc::clone(&rights));
     let mut session = Session {
         api,
@@ -129,8 +131,9 @@ pub(super) async fn serve(
         wills: Vec::new(),
         invalid_code: CloseCode::Protocol,
     };
+
     let ended = session.run(&mut input).await;
-    // A client whose broker stops, or whose login ends, will come back.
+    // No wills are written if the broker stops or the login ends, because the client will reconnect.
     if !matches!(ended, Err(Failure { status: 401 | 403 | 503, .. })) {
         Box::pin(session.write_wills()).await;
     }
@@ -146,7 +149,8 @@ impl Session<'_> {
         loop {
             let revoked = self.rights.borrow().revoked(Box::new(Access::authenticated));
             let silence = if is_pinged { PONG_TIMEOUT } else { SILENCE };
-            // Timers that end together wake the broker once.
+            // Rounds the deadline up to a multiple of 2 s, so that the timers of many sockets wake the broker only
+            // once.
             let silence = silence + Duration::from_millis(2000 - now_ms().unsigned_abs() % 2000);
             let message = tokio::select! {
                 biased;
@@ -275,6 +279,7 @@ impl Session<'_> {
         );
         ensure!(last.is_none() || from.is_none(), "last and from exclude each other");
         ensure!(last.is_none_or(|count| (1..=LAST_MAX).contains(&count)), "last must be from 1 to {LAST_MAX}");
+
         let selection = Selection::new(keys.unwrap_or_default(), prefix, partition, filter)?;
         let wanted = Wanted {
             topic: topic_name(&topic)?,
@@ -283,7 +288,8 @@ impl Session<'_> {
             last,
             has_presence,
         };
-        // The answer parts the events of a replaced subscription from the new ones.
+
+        // This answer separates the events of a replaced subscription from those of the new one.
         if self.unsubscribe(id).await {
             self.output.send(vec![message(id, "ok", "", &"{}".into())]).await;
         }
@@ -346,7 +352,8 @@ impl Session<'_> {
             ensure!(!key.is_empty(), "idempotency_key is empty");
             self.api.cluster.check_fourth_version("idempotency_key")?;
         }
-        // Idempotent writes take another way to the leader than the others, and neither kind may overtake.
+        // Idempotent and other writes reach the leader by different paths. Before a switch between them, all earlier
+        // writes must be answered, to keep the order.
         if key.is_some() == self.idempotent.is_empty() {
             drop(self.writes.acquire_many(WRITES_MAX).await);
             self.idempotent.clear();
@@ -355,6 +362,7 @@ impl Session<'_> {
         for (_, opened) in self.opening.iter_mut().filter(|(other, _)| other == topic) {
             opened.closed().await;
         }
+
         let turn = Arc::clone(&self.writes).acquire_owned().await;
         rights.count_request()?;
         let permit = rights.write(&topic_name(topic)?)?;
@@ -366,12 +374,14 @@ impl Session<'_> {
         );
         let record = record_json::read(record.as_bytes(), true, clock).map_err(|error| invalid(error).at(&"record"))?;
         let accepted = self.api.accept_one(rights, &permit, record, key.map(str::as_bytes)).await?;
+
         let (unanswered, answered) = oneshot::channel();
         let earlier = match &accepted {
             Accepted::Once(write) => self.idempotent.insert(write.first_partition(), answered),
             Accepted::Sent(_) => None,
         };
         self.idempotent.retain(|_, answered| answered.try_recv() == Err(oneshot::error::TryRecvError::Empty));
+
         let cluster = Arc::clone(&self.api.cluster);
         let output = Arc::clone(&self.output);
         let id = id.to_owned();

@@ -1,6 +1,7 @@
 //! Reads a topic once for all streams of a broker, and encodes each record once.
 //!
-//! A feed repairs nothing. When its topic changes or its reader fails, it ends, and each stream resumes by its cursor.
+//! A feed does not recover from errors. It ends when its topic changes or its reader fails, and each stream then
+//! resumes from its own cursor.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -28,20 +29,21 @@ use crate::selection::{Selection, Verdict};
 
 const TICK: Duration = Duration::from_secs(5);
 
-/// Streams learn of a transaction that stays open for this long.
+/// Once a transaction has held records back for this long, the streams get the event `held`.
 const HELD_TIME: Duration = Duration::from_secs(1);
 
-/// The ticks between keep-alives, and those after which a feed without streams or without leaders ends.
+/// A feed sends a keep-alive every this many ticks. It ends after as many ticks without a stream, or without a leader.
 const TICKS: u32 = 3;
 
-/// All streams get the cursor after this many bytes, so that a quiet room of a busy topic can resume cheaply.
+/// All streams get the cursor after this many bytes. A client of a quiet key in a busy topic would otherwise resume
+/// from an old cursor, and the broker would read all records since then.
 const CURSOR_BYTES: usize = 32 * 1024 * 1024;
 
 /// The feed yields to other tasks after it has looked at this many records and streams.
 const TURN: usize = 20_000;
 
 pub(super) struct Feed {
-    /// That of the first subscriber. Each subscription ends with its own.
+    /// The first subscriber's permit. Each subscription checks its own permit, and ends when that is revoked.
     permit: Permit<ReadTopic>,
     topic: Arc<Topic>,
     state: Mutex<State>,
@@ -62,7 +64,7 @@ struct State {
     /// All subscribers have got their records before these offsets.
     offsets: Vec<u64>,
     all: Vec<Arc<Subscriber>>,
-    /// Leaves out a key that the subscriber's prefix covers, so that a record finds each subscriber once.
+    /// A subscriber is not listed under a key that its own prefix matches, because it would get the record twice.
     by_key: Index,
     by_prefix: Index,
     /// The lengths of the prefixes that have been in use, ascending.
@@ -111,6 +113,7 @@ impl Streams {
         let from = feed.state.lock().offsets.clone();
         let mut metadata = cluster.metadata.clone();
         let mut reader = cluster.reader(&feed.permit, &from, None).await?;
+
         let mut timer = interval_at(Instant::now() + TICK, TICK);
         let mut ticks = 0;
         let mut unused = 0;
@@ -119,6 +122,7 @@ impl Streams {
         let mut indexers: Vec<_> =
             (0..).zip(&from).map(|(partition, start)| cluster.keys.indexer(&feed.topic, partition, *start)).collect();
         let mut holds = pin!(self.report_holds(feed));
+
         while cluster.is_current(&feed.topic) && unused < TICKS {
             tokio::select! {
                 biased;
@@ -127,7 +131,8 @@ impl Streams {
                 _ = timer.tick() => {
                     unused = if feed.state.lock().all.is_empty() { unused + 1 } else { 0 };
                     leaderless = if cluster.reaches(&feed.topic) { 0 } else { leaderless + 1 };
-                    // The broker may be cut off. Keep-alives would hold the clients here, while others have records.
+                    // This broker may be cut off from the others. Its keep-alives would keep the clients here, although
+                    // another broker could send them records.
                     if leaderless == TICKS {
                         let failure = unavailable("this broker misses a leader of the topic; try another one");
                         return Ok(Interruption::Closed(failure));
@@ -191,7 +196,7 @@ impl Feed {
 
     fn send_cursor(&self, reader: &Consumer) {
         let mut state = self.state.lock();
-        // The reader also passes aborted and compacted records.
+        // The reader's position can be ahead of the last delivered record, because it skips aborted and compacted ones.
         for (partition, offset) in (0..).zip(&mut state.offsets) {
             let position = reader.position(self.topic.name.as_str(), partition).ok().flatten();
             *offset = position.map_or(*offset, |position| position.get().max(*offset));
@@ -203,7 +208,7 @@ impl Feed {
 }
 
 impl State {
-    /// Sends a record to its subscribers. Returns how many it has looked at.
+    /// Sends a record to its subscribers. Returns the number of subscribers whose key or prefix matches.
     fn deliver(&mut self, encoded: &EncodedRecords, topic: &Topic, partition: u32, record: &RecordView<'_>) -> usize {
         self.offsets[partition as usize] = record.offset.get() + 1;
         self.bytes_since_cursor += bytes_of(record);
@@ -214,6 +219,7 @@ impl State {
         let mut count = 0;
         let cursor = || Cursor::new(topic.id, self.offsets.clone());
         let encode = || Some(Event::record(partition, encoded.json(topic, partition, record)?, cursor()));
+
         for subscriber in lists.chain(record.key.and_then(|key| self.by_key.get(key))).flatten() {
             count += 1;
             match subscriber.selection.judge_beyond_key(partition, record) {

@@ -13,11 +13,11 @@ use crate::cursor::Cursor;
 use crate::failure::Failure;
 use crate::json::escape_breaks;
 
-/// An inbox overflows if it holds more than this for longer than a burst.
+/// An inbox overflows if it holds more than this for longer than [`BURST`].
 const BYTES_MAX: usize = 1024 * 1024;
 
-/// Streams share their events, so a burst costs little memory. Without this allowance, one large batch would send
-/// every stream to the log.
+/// For this long, an inbox may hold up to [`BURST_BYTES_MAX`]. Otherwise one large batch would overflow every inbox,
+/// and all streams would read the log by themselves. A burst costs little memory, because streams share their events.
 const BURST: Duration = Duration::from_secs(2);
 const BURST_BYTES_MAX: usize = 16 * 1024 * 1024;
 
@@ -30,7 +30,7 @@ pub(crate) struct Event {
     pub(crate) name: &'static str,
     /// JSON without a line break.
     pub(crate) data: Bytes,
-    /// The position of the reader after this event, unless it is no event of a reader.
+    /// The position of the reader after this event; `None` if the event does not move it.
     pub(super) cursor: Option<Arc<Cursor>>,
     /// Set if the event stands for one record.
     pub(super) partition: Option<usize>,
@@ -80,7 +80,7 @@ impl Event {
         Arc::new(Self { cursor: Some(cursor), partition: Some(partition as usize), ..Self::unreadable(1) })
     }
 
-    /// Returns about the memory that the event takes.
+    /// Estimates the memory that the event takes.
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>() + self.data.len() + self.cursor.as_ref().map_or(0, |it| size_of_val(&it.offsets[..]))
     }

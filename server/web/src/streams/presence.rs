@@ -1,7 +1,8 @@
 //! Follows and writes `__presence`, which holds the visitors of each room and the revocations of tickets.
 //!
-//! Each broker writes the difference between its streams and its stored entries. That also repairs a failed write, the
-//! entries from before a restart, and those that the leader of the topic has removed while the broker seemed lost.
+//! Each broker compares its open streams with its entries in the topic, and writes the difference. The same step
+//! repairs a failed write, removes the entries from before a restart, and restores those that the topic's leader has
+//! removed while the broker seemed offline.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -101,6 +102,7 @@ impl Presence {
         );
         self.cluster.check_version("presence")?;
         self.open().await?;
+
         if let Some(subject) = subject {
             entries.extend(keys.iter().map(|key| entry(node.config.node_id.get(), topic.as_str(), key, subject)));
             self.rooms.lock().enter(subject, &entries)?;
@@ -129,7 +131,7 @@ impl Presence {
     pub(crate) async fn revocations_end(&self) -> u64 {
         let topic = self.cluster.metadata.borrow().topic_by_name(&name()).cloned();
         if topic.is_some_and(|topic| self.cluster.leader(&topic, 0).is_ok()) {
-            // If this fails, the ticket only counts as older than it is.
+            // If this fails, earlier revocations may also apply to the new ticket, which is safe.
             drop(timeout(ISSUE_DELAY_MAX, self.catch_up()).await);
         }
         *self.applied.borrow()
@@ -193,6 +195,7 @@ impl Presence {
         while let Err(failure) = self.catch_up().await {
             self.pause_after(&failure).await;
         }
+
         let started = Instant::now();
         let mut last_up = Vec::new();
         let mut last_round = Instant::now();
@@ -202,12 +205,15 @@ impl Presence {
             let now = Instant::now();
             let leads =
                 state.topic_by_name(&name()).is_some_and(|topic| self.cluster.leader(topic, 0).ok() == Some(me));
-            // After a pause, this broker does not know which others were away.
+
+            // If this broker was paused or did not lead, it cannot tell how long others were offline, so it counts from
+            // now.
             let has_watched = now - std::mem::replace(&mut last_round, now) < OFFLINE / 2 && leads;
             let since = |all: &[(u32, Instant)], id| all.iter().find(|it| it.0 == id).map(|it| it.1);
             let up_at =
                 |id: tidelog_client::BrokerId| since(&last_up, id.get()).filter(|_| has_watched && !node.is_up(id));
             last_up = state.brokers().map(|(id, _)| (id.get(), up_at(id).unwrap_or(now))).collect();
+
             let sweeps = |id| match id == me.get() {
                 true => now - started > LINGER,
                 false => leads && since(&last_up, id).is_none_or(|up| now - up >= OFFLINE),
@@ -218,7 +224,8 @@ impl Presence {
                 changes.extend(expired.into_iter().map(|key| (key, false)));
             }
             self.cluster.metrics.presences.set(self.rooms.lock().own_count().try_into().unwrap_or(i64::MAX));
-            // A round looks at all entries, so rounds take at most a twentieth of the time.
+
+            // A round looks at all entries. The pause keeps rounds to about a twentieth of the time.
             let pause = INTERVAL.min(now.elapsed() * 20);
             for changes in changes.chunks(WRITTEN_TOGETHER_MAX) {
                 if let Err(failure) = self.write(changes).await {

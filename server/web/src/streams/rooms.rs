@@ -45,7 +45,7 @@ struct Room {
 struct Own {
     subject: String,
     streams: u32,
-    /// Counts only without streams.
+    /// When the entry is removed if no stream uses it any more.
     until: Instant,
 }
 
@@ -60,6 +60,7 @@ impl Rooms {
         if before.is_some() == is_present {
             return;
         }
+
         self.change(&topic, &key, &|room| {
             let brokers = room.subjects.entry(subject.clone()).or_default();
             *brokers = if is_present { *brokers + 1 } else { *brokers - 1 };
@@ -111,6 +112,7 @@ impl Rooms {
             Overloaded,
             "a broker has at most {ENTRIES_MAX} entries of presence"
         );
+
         self.own_counts.insert(subject.to_owned(), count);
         for entry in entries {
             let new = || Own { subject: subject.to_owned(), streams: 0, until: Instant::now() };
@@ -130,8 +132,8 @@ impl Rooms {
         self.own.len()
     }
 
-    /// Returns the entries to write, each with whether it is present: the missing ones of this broker, and the unwanted
-    /// ones of the brokers that it `sweeps`.
+    /// Returns the entries to write, each with whether it is present. It adds this broker's missing entries, and
+    /// removes the unwanted entries of each broker for which `sweeps` returns `true`.
     pub(super) fn differences(&mut self, sweeps: &dyn Fn(u32) -> bool) -> Vec<(String, bool)> {
         let now = Instant::now();
         for (_, own) in self.own.extract_if(|_, own| own.streams == 0 && own.until <= now) {
@@ -139,6 +141,7 @@ impl Rooms {
                 self.own_counts.insert(own.subject, count - 1);
             }
         }
+
         let missing = self.own.keys().filter(|entry| !self.stored.contains_key(*entry)).map(|it| (it.clone(), true));
         let unwanted = self.stored.iter().filter(|(entry, broker)| sweeps(**broker) && !self.own.contains_key(*entry));
         missing.chain(unwanted.map(|(entry, _)| (entry.clone(), false))).collect()

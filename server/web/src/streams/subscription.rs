@@ -33,8 +33,8 @@ use crate::selection::Selection;
 /// How many seconds a stream waits for its quota, or for memory, before it sends a keep-alive.
 const THROTTLED_SECONDS: u32 = 15;
 
-/// Once the broker has read this much of other keys for a stream with a ticket, it pauses after each page for as long as
-/// that has taken, up to the maximum.
+/// Slows down a stream with a ticket that makes the broker read many records of other keys. After this many skipped
+/// bytes, the stream pauses after each page for as long as the page took, but at most for [`PAUSE_MAX`].
 const UNPACED_BYTES_MAX: usize = 64 * 1024 * 1024;
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -53,7 +53,7 @@ pub(crate) struct Wanted {
 
 pub(crate) struct Subscription {
     streams: Arc<Streams>,
-    /// For the quotas. The guard follows the current rights.
+    /// The rights with which the stream was opened, used only for quotas. [`guard`] checks the current rights.
     rights: Arc<Rights>,
     permit: Permit<ReadTopic>,
     subscriber: Arc<Subscriber>,
@@ -63,7 +63,7 @@ pub(crate) struct Subscription {
     visit: Option<Visit>,
     ready: Events,
     room: PageRoom,
-    /// Counted with a ticket, until the stream is live for the first time.
+    /// The bytes of skipped records so far; `None` without a ticket, and once the stream has been live.
     skipped_bytes: Option<usize>,
     is_live: bool,
     /// Why the stream has ended.
@@ -82,6 +82,7 @@ impl Streams {
         let cluster = &self.cluster;
         let first = Arc::clone(&rights.borrow_and_update());
         let permit = first.read(&topic, &selection, has_presence)?;
+
         let max = STREAMS_PER_CONNECTION * cluster.node().config.connections_max;
         ensure!(
             cluster.metrics.streams.get().unsigned_abs() < max as u64,
@@ -91,6 +92,7 @@ impl Streams {
         );
         let share = first.take_share(&self.of_subjects, "streams")?;
         let counted = Counted::new(&cluster.metrics.streams);
+
         let mut history_data = None;
         let (range, gap) = if let Some(mut missing) = last {
             let mut count = |_: &Topic, _, _: &RecordView<'_>| {
@@ -103,6 +105,7 @@ impl Streams {
         } else {
             cluster.locate(&permit, &start, selection.partition).await?
         };
+
         let subscriber = Arc::new(Subscriber { selection, inbox: Inbox::default() });
         let visit =
             if has_presence { Some(self.presence.visit(topic, first.subject(), &subscriber).await?) } else { None };
@@ -122,6 +125,7 @@ impl Streams {
             failure: None,
             _held: (cluster.spawn(guard), counted, share),
         });
+
         subscription.attach(gap);
         subscription.emit("cursor", "{}".into());
         if let Some(data) = history_data {
@@ -143,6 +147,7 @@ impl Subscription {
                 self.emit("cursor", "{}".into());
                 break;
             }
+
             let Self { subscriber, range, ready, .. } = self;
             let step = if self.is_live {
                 match poll_fn(|context| subscriber.inbox.poll(context, |event| take(event, &mut range.cursor, ready)))
@@ -159,6 +164,7 @@ impl Subscription {
                 self.failure = Some(failure);
             }
         }
+
         let charged = self.ready.iter().filter(|(event, _)| event.name != "cursor");
         self.rights.charge(Rate::FetchBytes, charged.map(|(event, _)| event.data.len()).sum());
         self.streams.cluster.metrics.events.inc_by(self.ready.len() as u64);
@@ -169,7 +175,8 @@ impl Subscription {
         self.range.is_empty() && self.subscriber.inbox.is_empty()
     }
 
-    /// Waits until the user's earlier bytes are paid for, or the stream is closed. Gives up when a keep-alive is due.
+    /// Waits until the user is within its quota again, or the stream is closed. Returns `true` if a keep-alive is due
+    /// first.
     async fn stays_throttled(&self, wait: Wait) -> bool {
         let mut passed = std::pin::pin!(wait.pass());
         for _ in 0..THROTTLED_SECONDS {
@@ -226,6 +233,7 @@ impl Subscription {
             }
             self.resume().await?;
         }
+
         if self.subscriber.inbox.is_interrupted() {
             return self.resume().await;
         }
@@ -237,7 +245,8 @@ impl Subscription {
 
     /// Waits until other clients have read their records, or the stream is closed. Gives up when a keep-alive is due.
     async fn wait_for_memory(&mut self) {
-        // The later events in the inbox may be what takes the memory. The log has them too.
+        // This stream's own inbox may be what fills the memory. Dropping its events loses nothing, because the log has
+        // them.
         self.subscriber.inbox.reset(Some(Interruption::NoRoom));
         for _ in 0..THROTTLED_SECONDS {
             sleep(Duration::from_secs(1)).await;
@@ -312,7 +321,8 @@ fn take(event: Arc<Event>, cursor: &mut Arc<Cursor>, ready: &mut Events) {
     ready.push((event, Arc::clone(cursor)));
 }
 
-/// Closes a stream when its rights end or the broker stops. As a task of its own, it costs nothing for each event.
+/// Closes a stream when its rights end or the broker stops. It runs as a separate task, so that the stream need not
+/// check either for each event.
 async fn guard(
     cluster: Arc<Cluster>,
     mut rights: watch::Receiver<Arc<Rights>>,

@@ -166,7 +166,8 @@ impl Planner<'_> {
         source.map(|source| format!("the dead letters of {source} may then reach no queue"))
     }
 
-    /// A policy may give a route itself, or hide the limits of another.
+    /// Returns what could be lost without a policy. It may define a route itself, or override another policy that drops
+    /// messages.
     fn harm_of_policy(&self, policy: &Json, host: &str, is_operator: bool) -> Option<String> {
         let fields = Fields::of(policy.clone()).unwrap_or_default().0;
         let definition = fields.get("definition").cloned().and_then(Fields::of).unwrap_or_default().0;
@@ -176,6 +177,7 @@ impl Planner<'_> {
         if matches!(fields.get("apply-to").and_then(Json::as_str), Some("exchanges" | "streams")) {
             return None;
         }
+
         let priority = fields.get("priority").and_then(Json::as_i64).unwrap_or(i64::MAX);
         let exposed = self.topology.all(Kind::Policy).find(|other| {
             other.is_in(host)
@@ -203,6 +205,7 @@ impl Planner<'_> {
                 options.next_exchange.as_ref().map(|it| (Stop::of(it, options.dead_letter_key.as_deref()), queue)),
             );
         }
+
         let mut next = HashMap::<Stop, Vec<Stop>>::new();
         for exchange in all(Kind::Exchange) {
             let stop = Stop::Exchange(exchange.name.clone());
@@ -242,7 +245,8 @@ fn example_queue(policy: &Entry) -> Arc<Declared> {
     Arc::new(Declared::new(new_id(), Entry { creates_topic: true, ..Kind::Queue.named(&policy.virtual_host, name) }))
 }
 
-/// A queue that exists with other arguments still takes letters, but may lack the route that the file gives its own.
+/// Returns what could be lost if an existing queue keeps its arguments. It still receives dead letters, but may lack
+/// the route that the file gives to its own.
 fn harm_of_arguments(wanted: &Json, queue: &Declared) -> Option<String> {
     let current = to_object(&queue.arguments);
     let wanted = Fields::of(wanted["arguments"].clone())?.0;

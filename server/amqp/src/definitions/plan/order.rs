@@ -1,7 +1,8 @@
 //! Orders the steps so that an import can run, or stop, while programs publish.
 //!
-//! A queue takes messages as soon as it exists, so it comes after the policies. Routes can form circles, so no order
-//! completes each before its first letter. Instead, brokers hold the letters from the first step to the last.
+//! A queue takes messages as soon as it exists, so it comes after the policies. Dead-letter routes can form cycles, so
+//! no order of steps completes every route before its first dead letter. Brokers therefore hold dead letters from the
+//! first step to the last.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -41,8 +42,10 @@ impl Planner<'_> {
             let end = Request::end_import(&host, fingerprint, self.native.skips_unbound);
             self.last_steps.push(self.step(Kind::Import, 0, end));
         }
+
         let mut steps = std::mem::take(&mut self.plan.steps);
-        // A binding takes messages from an alternate exchange, so those further down come first.
+        // A new binding diverts messages from an alternate exchange, so the rest of its route must exist already. The
+        // bindings furthest from the publisher therefore come first.
         let mut depths = HashMap::new();
         steps.sort_by_cached_key(|step| {
             let stage = self.stage(step);
@@ -55,7 +58,8 @@ impl Planner<'_> {
         self.plan.steps = steps;
     }
 
-    /// Lets the broker refuse the steps that follow the hold, once another import has ended that.
+    /// Marks the steps in held virtual hosts with this import's fingerprint, so that the broker refuses them once
+    /// another import has ended the hold.
     fn guard_steps(&mut self, hosts: &[String], fingerprint: &str) {
         let held: HashSet<_> = hosts.iter().map(|host| names::host(host)).collect();
         for step in self.plan.steps.iter_mut().chain(&mut self.last_steps) {
@@ -90,6 +94,7 @@ impl Planner<'_> {
             self.plan.obstacles.extend(hosts.first().map(|_| fault.reason().to_owned()));
             return Vec::new();
         }
+
         // Programs can publish to a new exchange, and declare queues under a new policy.
         let exchanges = subjects.into_iter().filter(|it| it.kind() == Kind::Exchange && !before.contains_key(&it.id));
         let policies = self.policies.iter().filter_map(|id| self.topology.get(*id));

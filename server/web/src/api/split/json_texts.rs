@@ -1,4 +1,5 @@
-//! Finds the JSON texts in a body. Checks their syntax but not their encoding, so that one odd byte spoils one text.
+//! Finds the JSON texts in a body. Checks their syntax but not their encoding, so that an invalid byte makes only its
+//! own text invalid.
 
 use serde::de::IgnoredAny;
 
@@ -77,8 +78,7 @@ impl<'a> Iterator for Lines<'a> {
     }
 }
 
-/// Returns each text of a series, with its position. Any white space or none may part them, since `curl -d` removes
-/// line breaks.
+/// Returns each text of a series, with its position. Texts need no separator, because `curl -d` removes line breaks.
 pub(super) fn texts(bytes: &[u8]) -> impl Iterator<Item = serde_json::Result<(usize, &[u8])>> {
     let mut series = serde_json::Deserializer::from_slice(bytes).into_iter::<IgnoredAny>();
     std::iter::from_fn(move || {
