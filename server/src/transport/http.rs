@@ -1,20 +1,25 @@
 //! The HTTP port: metrics, health checks, RabbitMQ's management API, and the web console.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use axum::Router;
+use axum::body::{Body, to_bytes};
+use axum::extract::{FromRequestParts, Request, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get};
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 pub use http::StatusCode;
-use http::{HeaderMap, Method, Request, Response, header};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http::request::Parts;
+use http::{HeaderMap, Method, header};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
 use tidelog_amqp::ManagementApi;
 use tidelog_broker::access::audit::Kind;
 use tidelog_broker::access::permission::DescribeCluster;
@@ -57,12 +62,6 @@ const FORM_BYTES_MAX: usize = 256 * 1024;
 
 /// How long to pause after `accept` fails, for example because no file descriptors are left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The paths that this module serves. Requests for any other path go to the web console.
-const OWN_PATHS: [&str; 4] = ["/metrics", "/health/live", "/health/ready", "/health/in-sync"];
-
-/// Starts the paths of RabbitMQ's management API.
-const MANAGEMENT_PATH: &str = "/api/";
 
 /// The files of the console that the login form uses. They need no login.
 const PUBLIC_FILES: [&str; 2] = ["/console.css", "/icon.svg"];
@@ -134,6 +133,25 @@ pub(crate) struct Observed {
     pub(crate) in_sync: Arc<OnceLock<InSyncCheck>>,
 }
 
+/// The origin of a request that has TLS, if the broker requires it.
+///
+/// A handler needs the origin to identify its caller, and gets it only from here. So it cannot forget the check.
+struct Admitted(Arc<Origin>);
+
+impl FromRequestParts<Observed> for Admitted {
+    type Rejection = Response;
+
+    async fn from_request_parts(head: &mut Parts, observed: &Observed) -> Result<Self, Response> {
+        let origin: Arc<Origin> = head.extensions.remove().expect("the connection adds its origin to each request");
+        let gate = &observed.plane.gate;
+        if gate.config.tls == TlsMode::Required && !origin.is_encrypted {
+            gate.record_login(Kind::Unauthenticated, None, origin.address, "(http)", "no TLS");
+            return Err(text(StatusCode::FORBIDDEN, "this broker requires TLS: write https:// before its address\n"));
+        }
+        Ok(Self(origin))
+    }
+}
+
 /// Serves the port until `stop` resolves, then closes all connections.
 pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Future<Output = ()>) {
     let connections_max = observed.plane.config.http_connections_max;
@@ -141,6 +159,8 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
     let displaced = Attempts::default();
     let mut connections = JoinSet::new();
     let mut stop = std::pin::pin!(stop);
+    let router = router(observed.clone());
+
     loop {
         let (stream, peer) = tokio::select! {
             accepted = port.accept() => match accepted {
@@ -162,14 +182,19 @@ pub(crate) async fn serve(port: Box<dyn Port>, observed: Observed, stop: impl Fu
             tracing::warn!(%client, connections, "connection closed: limit http_connections_max reached");
         }
         let (stream, socket) = places.take(stream, peer.ip());
-        connections.spawn(serve_connection(stream, socket, observed.clone()));
+        connections.spawn(serve_connection(stream, socket, observed.tls.clone(), router.clone()));
     }
     connections.shutdown().await;
 }
 
-async fn serve_connection(mut stream: Box<dyn ByteStream>, socket: Arc<Socket>, observed: Observed) {
+async fn serve_connection(
+    mut stream: Box<dyn ByteStream>,
+    socket: Arc<Socket>,
+    tls: Option<Arc<Acceptor>>,
+    router: Router,
+) {
     let greeting = async {
-        let Some(tls) = &observed.tls else { return Ok((stream, Origin::of(&socket))) };
+        let Some(tls) = &tls else { return Ok((stream, Origin::of(&socket))) };
         let first = stream.read_u8().await?;
         let stream = Rewound::boxed(&[first], stream);
         if first == TLS_HANDSHAKE {
@@ -179,11 +204,12 @@ async fn serve_connection(mut stream: Box<dyn ByteStream>, socket: Arc<Socket>, 
         }
     };
     let Ok(Ok((stream, origin))) = timeout(HEADER_TIMEOUT, greeting).await else { return };
+
     let origin = Arc::new(origin);
-    let answer = service_fn(move |request: Request<Incoming>| {
-        let observed = observed.clone();
-        let origin = Arc::clone(&origin);
-        async move { Ok::<_, Infallible>(answer(request, &origin, &observed).await) }
+    let router = TowerToHyperService::new(router);
+    let answer = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&origin));
+        router.call(request).map_ok(without_zero_length)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -197,111 +223,124 @@ async fn serve_connection(mut stream: Box<dyn ByteStream>, socket: Arc<Socket>, 
     }
 }
 
-/// Responds to one request.
-async fn answer(request: Request<Incoming>, origin: &Arc<Origin>, observed: &Observed) -> Response<Full<Bytes>> {
-    let pages = observed.pages.get().filter(|_| !OWN_PATHS.contains(&request.uri().path()));
-    let is_form = *request.method() == Method::POST && pages.is_some();
-    let is_management = request.uri().path().starts_with(MANAGEMENT_PATH);
-    if !is_form && !is_management && *request.method() != Method::GET && *request.method() != Method::HEAD {
-        let allowed = if pages.is_some() { "GET, HEAD, POST" } else { "GET, HEAD" };
-        let mut response = text(StatusCode::METHOD_NOT_ALLOWED, format!("this path allows {allowed}\n"));
-        response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static(allowed));
-        return response;
+/// Removes the router's `Content-Length: 0`, which released brokers do not send after `HEAD`. For the other methods,
+/// hyper adds it again.
+fn without_zero_length(mut response: Response) -> Response {
+    if response.headers().get(header::CONTENT_LENGTH).is_some_and(|length| length == "0") {
+        response.headers_mut().remove(header::CONTENT_LENGTH);
     }
-    let gate = &observed.plane.gate;
-    match (request.uri().path(), pages) {
-        ("/health/live", _) => text(StatusCode::OK, "live\n"),
-        ("/health/ready", _) => match observed.readiness.borrow().unready_reason() {
-            None => text(StatusCode::OK, "ready\n"),
-            Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
-        },
-        ("/health/in-sync", _) => match check_in_sync(observed).await {
-            Ok(()) => text(StatusCode::OK, "in sync\n"),
-            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
-        },
-        _ if gate.config.tls == TlsMode::Required && !origin.is_encrypted => {
-            gate.record_login(Kind::Unauthenticated, None, origin.address, "(http)", "no TLS");
-            text(StatusCode::FORBIDDEN, "this broker requires TLS: write https:// before its address\n")
-        }
-        ("/metrics", _) => metrics(request.headers(), origin, observed).unwrap_or_else(|error| refusal(&error)),
-        _ if is_management => management(request, origin, observed).await,
-        (_, Some(pages)) => console(request, is_form, origin, observed, pages.as_ref()).await,
-        (_, None) => text(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n"),
+    response
+}
+
+/// Returns the routes. Health checks need neither TLS nor a login, because many probes can offer neither.
+fn router(observed: Observed) -> Router {
+    Router::new()
+        .route("/health/live", get(async || text(StatusCode::OK, "live\n")))
+        .route("/health/ready", get(ready))
+        .route("/health/in-sync", get(in_sync))
+        .route("/metrics", get(metrics))
+        .method_not_allowed_fallback(async || wrong_method("GET, HEAD"))
+        // The management API has its own routes, because AMQP connections call it too.
+        .route("/api/", any(management))
+        .route("/api/{*call}", any(management))
+        .fallback(other_path)
+        .with_state(observed)
+}
+
+async fn ready(State(observed): State<Observed>) -> Response {
+    match observed.readiness.borrow().unready_reason() {
+        None => text(StatusCode::OK, "ready\n"),
+        Some(reason) => unhealthy(reason),
     }
 }
 
 /// Checks that the broker is ready, and that its replicas are in sync.
-async fn check_in_sync(observed: &Observed) -> Result<(), String> {
+async fn in_sync(State(observed): State<Observed>) -> Response {
     let readiness = *observed.readiness.borrow();
     if let Some(reason) = readiness.unready_reason() {
-        return Err(reason.to_owned());
+        return unhealthy(reason);
     }
-    observed.in_sync.get().ok_or("the broker has no cluster")?.run().await
+    let Some(check) = observed.in_sync.get() else { return unhealthy("the broker has no cluster") };
+    match check.run().await {
+        Ok(()) => text(StatusCode::OK, "in sync\n"),
+        Err(reason) => unhealthy(&reason),
+    }
 }
 
-fn metrics(headers: &HeaderMap, origin: &Origin, observed: &Observed) -> Result<Response<Full<Bytes>>, v1::Error> {
+async fn metrics(
+    State(observed): State<Observed>,
+    Admitted(origin): Admitted,
+    headers: HeaderMap,
+) -> Result<Response, Response> {
     let plane = &observed.plane;
     if !plane.config.metrics_open {
-        Visitor::of(plane, &observed.node, headers, origin, METRICS)?.access.permit::<DescribeCluster>(())?;
+        let visitor =
+            Visitor::of(plane, &observed.node, &headers, &origin, METRICS).map_err(|error| refusal(&error))?;
+        visitor.access.permit::<DescribeCluster>(()).map_err(|denied| refusal(&denied.into()))?;
     }
-    let mut response = text(StatusCode::OK, plane.metrics_text());
     let open_metrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    response.headers_mut().insert(header::CONTENT_TYPE, header::HeaderValue::from_static(open_metrics));
-    Ok(response)
+    Ok(([(header::CONTENT_TYPE, open_metrics)], plane.metrics_text()).into_response())
 }
 
-async fn management(request: Request<Incoming>, origin: &Arc<Origin>, observed: &Observed) -> Response<Full<Bytes>> {
+async fn management(State(observed): State<Observed>, Admitted(origin): Admitted, request: Request) -> Response {
     let Some(api) = &observed.management else {
         return text(StatusCode::NOT_FOUND, "this port has no AMQP listener\n");
     };
     let (head, body) = request.into_parts();
-    let Ok(body) = Limited::new(body, FORM_BYTES_MAX).collect().await else {
+    let Ok(body) = to_bytes(body, FORM_BYTES_MAX).await else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, format!("the body is cut or exceeds {FORM_BYTES_MAX} bytes\n"));
     };
-    tidelog_amqp::manage(api, &observed.plane.gate, origin, Request::from_parts(head, body.to_bytes()))
-        .await
-        .map(Full::new)
+    tidelog_amqp::manage(api, &observed.plane.gate, &origin, Request::from_parts(head, body)).await.map(Into::into)
+}
+
+/// Passes a request to the console. That is installed while the port is running, so the router cannot check the method.
+async fn other_path(State(observed): State<Observed>, request: Request) -> Result<Response, Response> {
+    let (mut head, body) = request.into_parts();
+    let pages = observed.pages.get();
+    match (&head.method, pages) {
+        (&Method::GET | &Method::HEAD, _) | (&Method::POST, Some(_)) => {}
+        (_, Some(_)) => return Err(wrong_method("GET, HEAD, POST")),
+        (_, None) => return Err(wrong_method("GET, HEAD")),
+    }
+
+    let Admitted(origin) = Admitted::from_request_parts(&mut head, &observed).await?;
+    let pages =
+        pages.ok_or_else(|| text(StatusCode::NOT_FOUND, "there are /metrics, /health/live and /health/ready\n"))?;
+    Ok(console(head, body, &origin, &observed, pages.as_ref()).await)
 }
 
 /// Responds to a request for the console, or sends its visitor to the login form.
-async fn console(
-    request: Request<Incoming>,
-    is_form: bool,
-    origin: &Origin,
-    observed: &Observed,
-    pages: &dyn Pages,
-) -> Response<Full<Bytes>> {
-    let plane = &observed.plane;
-    let path = request.uri().path();
+async fn console(head: Parts, body: Body, origin: &Origin, observed: &Observed, pages: &dyn Pages) -> Response {
+    let headers = &head.headers;
+    let path = head.uri.path();
+    let is_form = head.method == Method::POST;
     let is_about_login = matches!(path, "/login" | "/logout");
     let visitor = if is_about_login || (!is_form && PUBLIC_FILES.contains(&path)) {
         None
     } else {
-        match Visitor::of(plane, &observed.node, request.headers(), origin, "(console)") {
+        match Visitor::of(&observed.plane, &observed.node, headers, origin, "(console)") {
             Ok(visitor) => Some(visitor),
-            Err(error)
-                if error.retriable
-                    || request.headers().contains_key(header::AUTHORIZATION) && !is_basic(request.headers()) =>
-            {
+            Err(error) if error.retriable || headers.contains_key(header::AUTHORIZATION) && !is_basic(headers) => {
                 return refusal(&error);
             }
             Err(_) => return redirect("/login", None),
         }
     };
+
     let has_session = is_about_login || visitor.as_ref().is_some_and(|visitor| visitor.token.is_some());
-    if is_form && has_session && !visitors::is_own_form(request.headers(), origin) {
+    if is_form && has_session && !visitors::is_own_form(headers, origin) {
         return text(
             StatusCode::FORBIDDEN,
             "the form comes from another origin; a proxy must forward the header Host\n",
         );
     }
-    let headers = request.headers().clone();
-    let Some(request) = page_request(request, is_form).await else {
+
+    let Some(request) = page_request(&head, body).await else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, format!("the form is invalid or exceeds {FORM_BYTES_MAX} bytes\n"));
     };
     match visitor {
         Some(visitor) => page(pages.answer_visitor(request, visitor).await),
-        None if is_about_login => login(request, &headers, origin, observed).await,
+        None if is_about_login => login(request, headers, origin, observed).await,
         None => page(pages.answer(request).await),
     }
 }
@@ -312,12 +351,7 @@ fn is_basic(headers: &HeaderMap) -> bool {
 }
 
 /// Shows the login form, or begins or ends a session.
-async fn login(
-    request: PageRequest,
-    headers: &HeaderMap,
-    origin: &Origin,
-    observed: &Observed,
-) -> Response<Full<Bytes>> {
+async fn login(request: PageRequest, headers: &HeaderMap, origin: &Origin, observed: &Observed) -> Response {
     let plane = &observed.plane;
     let form = |status, problem, has_form| {
         let body = visitors::login_page(problem, has_form).into();
@@ -351,7 +385,7 @@ async fn login(
     }
 }
 
-fn redirect(location: &str, cookie: Option<header::HeaderValue>) -> Response<Full<Bytes>> {
+fn redirect(location: &str, cookie: Option<header::HeaderValue>) -> Response {
     let status = StatusCode::SEE_OTHER;
     let location = Some(location.to_owned());
     let mut response = page(Page { status, content_type: "text/plain", body: Bytes::new(), location });
@@ -360,7 +394,7 @@ fn redirect(location: &str, cookie: Option<header::HeaderValue>) -> Response<Ful
 }
 
 /// Returns the response for a caller that lacks credentials or a permission.
-fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {
+fn refusal(error: &v1::Error) -> Response {
     let status = match error.known_code() {
         Some(ErrorCode::AuthenticationFailed | ErrorCode::SessionEnded) => StatusCode::UNAUTHORIZED,
         Some(ErrorCode::ThrottlingQuotaExceeded) => StatusCode::TOO_MANY_REQUESTS,
@@ -375,11 +409,10 @@ fn refusal(error: &v1::Error) -> Response<Full<Bytes>> {
 }
 
 /// Reads a request for a console page. Returns `None` if the submitted form is too large or incomplete.
-async fn page_request(request: Request<Incoming>, is_form: bool) -> Option<PageRequest> {
-    let (head, body) = request.into_parts();
+async fn page_request(head: &Parts, body: Body) -> Option<PageRequest> {
     let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
-    let form = if is_form {
-        let body = Limited::new(body, FORM_BYTES_MAX).collect().await.ok()?.to_bytes();
+    let form = if head.method == Method::POST {
+        let body = to_bytes(body, FORM_BYTES_MAX).await.ok()?;
         Some(Form { origin: header(header::ORIGIN), fields: String::from_utf8(body.into()).ok()? })
     } else {
         None
@@ -390,8 +423,8 @@ async fn page_request(request: Request<Incoming>, is_form: bool) -> Option<PageR
 }
 
 /// Builds the HTTP response for a console page. Its headers forbid cross-origin scripts and all caching.
-fn page(page: Page) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(page.body));
+fn page(page: Page) -> Response {
+    let mut response = Response::new(Body::from(page.body));
     *response.status_mut() = page.status;
     let headers = [
         (header::CONTENT_TYPE, page.content_type),
@@ -414,12 +447,17 @@ fn page(page: Page) -> Response<Full<Bytes>> {
     response
 }
 
-fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(text.into()));
-    *response.status_mut() = status;
-    let plain = header::HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, plain);
-    response
+fn wrong_method(allowed: &'static str) -> Response {
+    let text = format!("this path allows {allowed}\n");
+    (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, allowed)], text).into_response()
+}
+
+fn unhealthy(reason: &str) -> Response {
+    text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"))
+}
+
+fn text(status: StatusCode, text: impl Into<String>) -> Response {
+    (status, text.into()).into_response()
 }
 
 #[cfg(test)]
@@ -467,6 +505,11 @@ mod tests {
             ("GET /health/live", "200 OK", "live"),
             ("GET /health/ready", "503 Service Unavailable", "the broker is starting"),
             ("GET /nothing", "404 Not Found", "/metrics"),
+            ("GET /metrics/", "404 Not Found", "/metrics"),
+            ("GET /api", "404 Not Found", "/metrics"),
+            ("DELETE /api/", "404 Not Found", "no AMQP listener"),
+            ("PUT /api/queues/%2F/%FF", "404 Not Found", "no AMQP listener"),
+            ("POST /nothing", "405 Method Not Allowed", "allow: GET, HEAD\r\n"),
             ("DELETE /metrics", "405 Method Not Allowed", "allow: GET, HEAD\r\n"),
             ("POST /metrics", "405 Method Not Allowed", "allow: GET, HEAD\r\n"),
         ] {
