@@ -39,10 +39,10 @@ pub(crate) fn configs(fields: &Parameters) -> Result<Vec<(&str, &str)>, FieldErr
     configs.collect()
 }
 
-/// Parses fields such as `a=1&b=x+y%21`.
+/// Parses fields such as `a=1&b=x+y%21`. A name without `=` is ignored.
 pub(crate) fn parameters(query: &str) -> Parameters {
-    let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(name, value)| (decoded(name), decoded(&value.replace('+', " ")))).collect()
+    let pairs = query.split('&').filter(|pair| pair.contains('='));
+    pairs.flat_map(|pair| form_urlencoded::parse(pair.as_bytes()).into_owned()).collect()
 }
 
 /// Returns the decoded parts of a path, without empty ones.
@@ -94,6 +94,7 @@ mod tests {
         let read = parameters("from=-50&filter=key+%3D%3D+%22a%26b%22&odd=%zz%4");
         assert_eq!((read["from"].as_str(), read["filter"].as_str()), ("-50", "key == \"a&b\""));
         assert_eq!(read["odd"], "%zz%4");
+        assert_eq!(parameters("a=1&a=2&a&dry_run"), Parameters::from([("a".to_owned(), "2".to_owned())]));
         assert_eq!(decoded(&encoded("a b/ü%")), "a b/ü%");
         assert_eq!(path_parts("/groups/a%2Fb/"), ["groups", "a/b"]);
         assert!(path_parts("/").is_empty());

@@ -19,11 +19,9 @@ pub(crate) struct Query {
 
 impl Query {
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        let mut left = Vec::new();
-        for pair in text.replace('+', " ").split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            left.push((decoded(name)?, decoded(value)?));
-        }
+        // `form_urlencoded` would replace invalid UTF-8, and a caller would then read or write another key.
+        decoded(text)?;
+        let mut left: Vec<_> = form_urlencoded::parse(text.as_bytes()).into_owned().collect();
         // Libraries add this parameter to get past caches.
         left.retain(|(name, _)| name != "_");
         Ok(Self { left, known: Vec::new() })

@@ -54,6 +54,16 @@ fn a_query_carries_any_text_and_a_damaged_one_is_read_or_invalid() {
 }
 
 #[test]
+fn a_query_refuses_invalid_utf8_and_a_repeated_name() {
+    for text in ["key=%FF", "%C3=a", "key=%C3&%A9", "_=%FF"] {
+        assert_eq!(Query::parse(text).err().unwrap().message, "the address is not UTF-8", "{text}");
+    }
+    let mut query = Query::parse("key=%EF%BF%BD&&key&key=a+b%2B=%zz&from=1&%66rom=2").unwrap();
+    assert_eq!(query.all("key"), ["\u{fffd}", "", "a b+=%zz"]);
+    assert_eq!(query.text("from").unwrap_err().message, "the parameter from is given more than once");
+}
+
+#[test]
 fn a_record_of_any_bytes_is_one_line_of_json_that_reads_back() {
     for_seeds(|random| {
         let [key, value, header] = [(); 3].map(|()| match random.u8(..3) {
