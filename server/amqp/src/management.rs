@@ -187,8 +187,13 @@ impl Call<'_> {
         parsed.map(Fields).map_err(|error| fault!(PreconditionFailed, "the body is no JSON object: {error}"))
     }
 
+    /// Returns the first value of a parameter.
+    ///
+    /// `form_urlencoded` only finds the name. It would take `?page`, which is ignored, for `?page=`, which is refused.
+    /// It would also replace invalid UTF-8 in the value, and a filter would then silently match nothing.
     fn parameter(&self, name: &str) -> Result<Option<String>> {
-        let value = self.query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+        let has_name = |pair: &&str| form_urlencoded::parse(pair.as_bytes()).any(|(key, _)| key == name);
+        let value = self.query.split('&').filter(has_name).find_map(|pair| Some(pair.split_once('=')?.1));
         value.map(|value| decoded(&value.replace('+', " "))).transpose()
     }
 

@@ -6,7 +6,6 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
-use percent_encoding::percent_decode_str;
 use tidelog_broker::access::Access;
 use tidelog_broker::access::gate::Gate;
 use tidelog_broker::connections::origin::Origin;
@@ -108,9 +107,12 @@ pub(super) fn is_private(origin: &Origin) -> bool {
 
 /// Checks the fields of the login form, and returns a session token.
 pub(super) async fn log_in(gate: &Gate, origin: &Origin, fields: &str) -> Result<Secret, v1::Error> {
+    // A name without `=` is ignored.
+    let pairs = fields.split('&').filter(|pair| pair.contains('='));
+    let pairs = pairs.flat_map(|pair| form_urlencoded::parse(pair.as_bytes()));
     let field = |name: &str| {
-        let value = fields.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default();
-        Secret::new(percent_decode_str(&value.replace('+', " ")).decode_utf8_lossy().trim())
+        let value = pairs.clone().find(|(key, _)| key == name).map_or_default(|(_, value)| value);
+        Secret::new(value.trim())
     };
     gate.check_password(field("user").expose(), field("password"), (origin.address, "/login")).await
 }

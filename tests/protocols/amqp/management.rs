@@ -26,6 +26,12 @@ async fn queues_are_counted_filtered_and_shown_only_to_their_users() {
     for (path, status) in [("queues/%2F/no", 404), ("queues?page=0", 400), ("queues?page=2", 400), ("nodes", 501)] {
         assert_eq!(read(path).await.0, status, "{path}");
     }
+    for (path, status) in [("queues?page", 200), ("queues?page=", 400), ("queues?page=1&name=%FF", 400)] {
+        assert_eq!(read(path).await.0, status, "{path}");
+    }
+    // An escaped name was ignored, so this call deleted a queue with messages.
+    let guarded = cluster.manage(&cluster.ana, "DELETE", "queues/%2F/jobs%3Ab?if%2Dempty=true", json!({})).await;
+    assert_eq!(guarded.0, 400);
     for (rules, count) in [(ALL, 3), ("describe group:other", 1), ("describe vhost:/", 3), ("all vhost:shop", 0)] {
         cluster.brokers.allow(rules).await;
         assert_eq!(read("queues").await.1.as_array().unwrap().len(), count, "{rules}");

@@ -80,7 +80,8 @@ pub(crate) fn share(gate: &Gate, head: &Parts, reply: Reply) -> Reply {
 fn is_of_library(head: &Parts, origin: &str) -> bool {
     let host = head.uri.authority().map_or_else(|| header(&head.headers, "host"), Authority::as_str);
     let is_own = origin.split_once("://").is_some_and(|(_, named)| named.eq_ignore_ascii_case(host));
-    let has_ticket = head.uri.query().unwrap_or_default().split('&').any(|pair| pair.starts_with("ticket="));
+    let pairs = head.uri.query().unwrap_or_default().split('&').filter(|pair| pair.contains('='));
+    let has_ticket = pairs.flat_map(|pair| form_urlencoded::parse(pair.as_bytes())).any(|(name, _)| name == "ticket");
     let scheme = header(&head.headers, "authorization").split(' ').next().unwrap_or_default();
     is_own && (has_ticket || scheme.eq_ignore_ascii_case("bearer"))
 }
