@@ -81,7 +81,7 @@ mod replica;
 mod replicated_log;
 mod snapshot;
 mod state_machine;
-mod tasks;
+pub mod tasks;
 mod whole_log;
 
 #[cfg(test)]
@@ -111,7 +111,12 @@ pub use replicated_log::{
     AppendCondition, AppendedBatch, DamagedRecords, Leadership, Pending, ProduceError, ReplicatedLog,
 };
 pub use snapshot::format::StateError;
-pub use tasks::{Supervisor, TaskPanic, block_in_place_on_this_thread, blocking, spawn};
+pub use tasks::{Supervisor, TaskPanic, block_in_place_on_this_thread, blocking};
 pub use tidelog_state::metadata::METADATA_LOG;
 pub use tidelog_state::{ReplicaId, coordinator, metadata, queues, tier, transactions};
 pub use whole_log::WholeLog;
+
+/// Calls [`tokio::spawn`]. Kept for programs of release 0.3.0.
+pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> tokio::task::JoinHandle<T> {
+    tokio::spawn(task)
+}

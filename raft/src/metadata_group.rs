@@ -42,7 +42,7 @@ use crate::replicated_log::{Leadership, ProduceError};
 use crate::snapshot::format::StateContent;
 use crate::state_machine::kind::Machine;
 use crate::state_machine::metadata::{MetadataMachine, MetadataView};
-use crate::tasks::blocking;
+use crate::tasks::{TaskKind, blocking, spawn};
 
 /// How long a proposal may take, including any wait for a leader election.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,7 +88,11 @@ impl MetadataGroup {
         let replica = Arc::new(Mutex::new(open_replica(parts, &mut view).await?));
         let local = LocalMetadata { replica, view: view.ok_or(OpenGroupError::OtherKind)?, leadership };
         peers.set_metadata(Some(Arc::new(local.clone())));
-        peers.supervisor().spawn(follow_addresses(peers.clone(), local.state()));
+        spawn(
+            TaskKind::Owned(peers.supervisor()),
+            "addresses of peers",
+            follow_addresses(peers.clone(), local.state()),
+        );
         Ok(Self { local, peers, absences: Mutex::default() })
     }
 

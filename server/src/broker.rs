@@ -39,6 +39,7 @@ use tidelog_port::platform::{Platform, Port};
 use tidelog_port::tls::dialer::Dialer;
 use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses, RackError};
 use tidelog_raft::peers::Connector;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_tier::Store;
 use tokio::sync::watch;
 use tonic::service::Routes;
@@ -204,7 +205,7 @@ impl Broker {
             warn_if_open(&broker.node);
             broker.process.set_in_sync_check(InSyncCheck::new(&broker.node));
             broker.process.set_ready().await;
-            broker.node.spawn(reach::run(Arc::clone(&broker.node), broker.process.cut_off_reporter()));
+            spawn(TaskKind::Background(&broker.node.scope), "reachability", reach::run(Arc::clone(&broker.node), broker.process.cut_off_reporter()));
             Ok(broker)
         }
         .boxed()
@@ -345,12 +346,16 @@ fn warn_if_open(node: &Node) {
 
 fn spawn_tasks(node: &Arc<Node>, watched: Watched, reloads: watch::Sender<()>) {
     node.plane.metrics.register_collector(AlertGauges(Arc::downgrade(node)));
-    node.spawn(upkeep::reload(Arc::clone(node), watched.tls.clone(), reloads));
-    spawn_once_registered(node, upkeep::follow(Arc::clone(node)));
-    spawn_once_registered(node, audit_topic::run(Arc::clone(node)));
-    spawn_once_registered(node, rules::run(Arc::clone(node), watched));
-    spawn_once_registered(node, ticker::run(Arc::clone(node)));
-    node.spawn(end_streams_after_panic(Arc::clone(node)));
+    spawn(
+        TaskKind::Background(&node.scope),
+        "reload keys",
+        upkeep::reload(Arc::clone(node), watched.tls.clone(), reloads),
+    );
+    spawn_once_registered(node, "security settings", upkeep::follow(Arc::clone(node)));
+    spawn_once_registered(node, "audit log", audit_topic::run(Arc::clone(node)));
+    spawn_once_registered(node, "alerts", rules::run(Arc::clone(node), watched));
+    spawn_once_registered(node, "schedules", ticker::run(Arc::clone(node)));
+    spawn(TaskKind::Background(&node.scope), "stop after a panic", end_streams_after_panic(Arc::clone(node)));
 }
 
 async fn end_streams_after_panic(node: Arc<Node>) {
@@ -360,10 +365,9 @@ async fn end_streams_after_panic(node: Arc<Node>) {
 }
 
 /// Runs a background task from the broker's registration until its shutdown.
-#[track_caller]
-fn spawn_once_registered(node: &Node, task: impl Future<Output = ()> + Send + 'static) {
+fn spawn_once_registered(node: &Node, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
     let mut registered = node.registered.subscribe();
-    node.spawn(async move {
+    spawn(TaskKind::Background(&node.scope), name, async move {
         // The wait cannot fail, because the task holds the node.
         drop(registered.wait_for(|registered| *registered).await);
         task.await;

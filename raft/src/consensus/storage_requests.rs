@@ -8,6 +8,8 @@ use tidelog_log::storage::{Completion, LogHandle, Request, SubmitError};
 use tidelog_log::{LogWriter, WriteError};
 use tokio::sync::oneshot;
 
+use crate::tasks::{TaskKind, spawn};
+
 /// How long to wait before retrying when the storage queue is full. The queue drains at the speed of the disk.
 const QUEUE_RETRY: Duration = Duration::from_millis(1);
 
@@ -19,7 +21,7 @@ pub(crate) async fn submit(handle: &LogHandle, mut request: Request) -> io::Resu
         match handle.submit_plugged(request) {
             Ok(None) => return Ok(()),
             Ok(Some(plug)) => {
-                tokio::spawn(async move {
+                spawn(TaskKind::Detached, "unplug", async move {
                     tokio::task::yield_now().await;
                     drop(plug);
                 });

@@ -19,6 +19,7 @@ use super::schedule::Schedule;
 use super::situation::{Need, Situation, reaches_majority};
 use crate::peers::{LeaderClaim, Open, PeerHeartbeats, Peers};
 use crate::state_machine::RaftHandle;
+use crate::tasks::{TaskKind, spawn};
 
 /// How often the failure detector checks which brokers are silent.
 const LOOK: Duration = Duration::from_millis(100);
@@ -26,7 +27,9 @@ const LOOK: Duration = Duration::from_millis(100);
 /// Starts to monitor the leaders of all groups that this broker opens. Does nothing if it was called before.
 pub(crate) fn start(peers: &Peers) {
     let detector = || Detector { peers: peers.clone(), schedule: Schedule::default(), greeted: BTreeSet::new() };
-    peers.failure_detector().get_or_init(|| peers.supervisor().spawn(detector().run()).abort_handle());
+    peers.failure_detector().get_or_init(|| {
+        spawn(TaskKind::Owned(peers.supervisor()), "failure detector", detector().run()).abort_handle()
+    });
 }
 
 struct Detector {

@@ -7,14 +7,14 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
 use crate::state_machine::RaftHandle;
-use crate::tasks::Supervisor;
+use crate::tasks::{Supervisor, TaskKind, spawn};
 
 /// Returns a channel that is marked as changed after each such change, and closes when the group stops.
 pub(crate) fn role_changes(raft: &RaftHandle, supervisor: &Supervisor) -> watch::Receiver<()> {
     let (sender, changes) = watch::channel(());
     let mut server = raft.server_metrics();
     let mut known = server.borrow_and_update().clone();
-    supervisor.spawn(async move {
+    spawn(TaskKind::Owned(supervisor), "role changes", async move {
         while server.changed().await.is_ok() {
             let now = server.borrow_and_update();
             let has_new_contact = known.last_leader_contact != now.last_leader_contact;

@@ -19,6 +19,7 @@ use crate::replica::{Replica, applied, read_barrier};
 use crate::replicated_log::{Leadership, ProduceError};
 use crate::state_machine::RaftHandle;
 use crate::state_machine::coordinator::SharedGroups;
+use crate::tasks::{TaskKind, spawn};
 
 /// Maximum number of commands that are queued for the next Raft entry. When the queue is full, callers wait for room.
 const WAITING_MAX: usize = 4096;
@@ -58,7 +59,7 @@ impl Coordinator {
         let raft = replica.raft.clone();
         let leadership = replica.leadership.clone();
         let proposing = propose_together(raft.clone(), replica.peers.clone(), leadership.clone(), waiting);
-        replica.peers.supervisor().spawn(proposing);
+        spawn(TaskKind::Owned(replica.peers.supervisor()), "coordinator proposals", proposing);
         Self { groups, raft, leadership, is_cut_off: replica.is_cut_off.subscribe(), commands }
     }
 

@@ -50,6 +50,7 @@ use crate::state_machine::coordinator::{CoordinatorMachine, SharedGroups};
 use crate::state_machine::data::DataMachine;
 use crate::state_machine::high_watermark::Partition;
 use crate::state_machine::kind::Machine;
+use crate::tasks::{TaskKind, spawn};
 
 mod append;
 mod clean_up;
@@ -134,7 +135,11 @@ impl Group {
         let coordinator = groups.map(|groups| Coordinator::new(groups, &replica));
 
         let (proposals, queue) = mpsc::channel(PROPOSALS_MAX);
-        replica.peers.supervisor().spawn(propose_in_order(replica.raft.clone(), replica.peers.clone(), queue));
+        spawn(
+            TaskKind::Owned(replica.peers.supervisor()),
+            "proposals",
+            propose_in_order(replica.raft.clone(), replica.peers.clone(), queue),
+        );
         Ok(Self {
             replica,
             partition,

@@ -24,6 +24,7 @@ use tower::ServiceExt;
 use super::connector::ANSWER_BYTES_MAX;
 use super::heartbeat::SILENCE;
 use super::{Peers, wire};
+use crate::tasks::{TaskKind, spawn};
 
 /// Maximum number of requests queued for one stream, across all groups. This is enough to fill a message, yet few
 /// enough that a slow peer soon slows the groups down.
@@ -95,7 +96,9 @@ impl Link {
     pub(super) fn new(peers: &Peers, to: BrokerId) -> Self {
         let lane = || Lane::new(peers.clone(), to);
         let urgent = Arc::new(lane());
-        let heartbeats = peers.supervisor().spawn(beat(peers.clone(), to, Arc::clone(&urgent))).abort_handle();
+        let heartbeats =
+            spawn(TaskKind::Owned(peers.supervisor()), "heartbeats", beat(peers.clone(), to, Arc::clone(&urgent)))
+                .abort_handle();
         Self { bulk: lane(), urgent, heartbeats }
     }
 }
@@ -110,7 +113,10 @@ impl Lane {
     /// Starts a task that keeps a stream to a broker open.
     pub(crate) fn new(peers: Peers, to: BrokerId) -> Self {
         let (sender, open) = watch::channel(None);
-        Self { open, task: peers.clone().supervisor().spawn(keep_open(peers, to, sender)) }
+        Self {
+            open,
+            task: spawn(TaskKind::Owned(peers.clone().supervisor()), "link to a peer", keep_open(peers, to, sender)),
+        }
     }
 
     /// Checks whether the stream is open now.

@@ -35,6 +35,7 @@ use crate::peers::rpc_stream::{bytes_of, note_group};
 use crate::peers::segment_transfer::{prefer_own_entries, truncate_diverged};
 use crate::snapshot::format::{StateContent, StoredState};
 use crate::state_machine::StateSnapshot;
+use crate::tasks::{TaskKind, spawn};
 
 /// The timeout for the caller's handshake.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -190,7 +191,7 @@ impl Peer for PeerService {
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: Some(state.applied), last_membership: state.membership };
         let snapshot = SnapshotOf::<TypeConfig, _> { meta, snapshot: StateSnapshot(bytes) };
         let (answer, installed) = oneshot::channel();
-        tokio::spawn(async move {
+        spawn(TaskKind::Detached, "install a snapshot", async move {
             let installed = raft.install_full_snapshot(vote, snapshot).await;
             let is_taken = installed.as_ref().is_ok_and(|installed| installed.vote == vote);
             // openraft responds before the log is reset to start after the snapshot. Wait for that reset, because the

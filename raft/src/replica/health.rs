@@ -20,6 +20,7 @@ use crate::election::role_changes::role_changes;
 use crate::peers::{Open, Peers};
 use crate::replica::Replica;
 use crate::replicated_log::Leadership;
+use crate::tasks::{TaskKind, spawn};
 
 /// A replica is out of sync if its disk has completed no write for this long.
 const DISK_STALL: Duration = Duration::from_secs(5);
@@ -59,7 +60,7 @@ pub(super) fn monitor(
     let (poison, poisoned) = mpsc::channel(1);
     open.log.reader.on_poison(move |cause| drop(poison.try_send(cause)));
     let roles = role_changes(&open.raft, peers.supervisor());
-    peers.supervisor().spawn(async move {
+    spawn(TaskKind::Owned(peers.supervisor()), "replica", async move {
         let partition = open.log.identity;
         let changed = || changes.add(partition);
         let followed = join3(
@@ -94,7 +95,7 @@ async fn stop_when_poisoned(open: &Open, mut poisoned: mpsc::Receiver<String>) -
         tracing::error!(partition = %open.log.identity, error, "background write failed");
         // The shutdown gets a task of its own, because openraft does not allow cancelling it.
         let raft = open.raft.clone();
-        tokio::spawn(async move { drop(raft.shutdown().await) });
+        spawn(TaskKind::Detached, "shut a replica down", async move { drop(raft.shutdown().await) });
     }
     pending().await
 }

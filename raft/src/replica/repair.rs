@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use futures_util::StreamExt;
 use openraft::async_runtime::WatchReceiver;
 use tidelog_log::storage::LogHandle;
@@ -18,6 +17,7 @@ use crate::consensus::storage_requests::ask_writer;
 use crate::peers::Peers;
 use crate::peers::segment_transfer::{SegmentRepairError, blocking};
 use crate::replicated_log::DamagedRecords;
+use crate::tasks::{TaskKind, spawn};
 
 /// The initial and the maximum back-off between repair attempts.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
@@ -39,7 +39,8 @@ pub(crate) fn watch_over(log: &Arc<ReplicaLog>, peers: &Peers) {
         if log.repair.note_damage(damage.offset, damage.index) {
             peers.metrics().damaged_segments.inc();
             tracing::error!(partition = %log.identity, %damage, "segment damaged, repairing from other replicas");
-            runtime.spawn(repair_with_retries(log, peers.clone(), damage.index).boxed());
+            let _runtime = runtime.enter();
+            spawn(TaskKind::Detached, "repair", repair_with_retries(log, peers.clone(), damage.index));
         }
     });
 }

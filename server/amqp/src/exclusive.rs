@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tidelog_broker::metrics::Removals;
 use tidelog_broker::removal::Removal;
 use tidelog_broker::replicas::Node;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_raft::{ClusterClock, Periods, RunningTime};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
@@ -322,7 +323,7 @@ impl ExclusiveQueue {
         let next = next.map(|at| at.min(now_ms + SLEEP_MS_MAX));
         if let Some(at) = next.filter(|at| state.timer.as_ref().is_none_or(|(armed, _)| at < armed)) {
             let queue = Arc::downgrade(self);
-            let task = tokio::spawn(async move {
+            let task = spawn(TaskKind::Detached, "timer of an exclusive queue", async move {
                 tokio::time::sleep(Duration::from_millis(at.abs_diff(now_ms))).await;
                 let Some(queue) = queue.upgrade() else { return };
                 let mut state = queue.state.lock();

@@ -41,6 +41,7 @@ use tidelog_broker::finding::Finding;
 use tidelog_broker::replicas::Node;
 use tidelog_link::Home;
 use tidelog_proto::security::Name;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{mpsc, watch};
 
 use self::alerts::LetterAlerts;
@@ -153,16 +154,21 @@ impl Hub {
         let forwarder =
             DeadLetterForwarder::new(cluster, alerts, log, storage, &hub.imports, writers, &hub.letter_publisher);
 
-        home.spawn(Arc::clone(log).follow());
-        home.spawn(sweeper.run(watched));
-        home.spawn(expiry.run(watched_changes));
-        home.spawn(forwarder.run());
-        home.spawn(Arc::clone(&hub.letter_publisher).forward_exclusive(of_exclusive_queues));
-        home.spawn(Arc::clone(&hub.reconciler).run());
-        home.spawn(Arc::clone(&hub.connections).run());
+        let background = TaskKind::Background(&home.scope);
+        spawn(background, "AMQP topology", Arc::clone(log).follow());
+        spawn(background, "AMQP sweep", sweeper.run(watched));
+        spawn(background, "AMQP queue expiry", expiry.run(watched_changes));
+        spawn(background, "AMQP dead letters", forwarder.run());
+        spawn(
+            background,
+            "AMQP dead letters of exclusive queues",
+            Arc::clone(&hub.letter_publisher).forward_exclusive(of_exclusive_queues),
+        );
+        spawn(background, "AMQP policies", Arc::clone(&hub.reconciler).run());
+        spawn(background, "AMQP connection list", Arc::clone(&hub.connections).run());
         writers.note_rules();
-        home.spawn(Arc::clone(writers).follow_rules());
-        home.spawn(Arc::clone(writers).run());
+        spawn(background, "AMQP rules", Arc::clone(writers).follow_rules());
+        spawn(background, "AMQP former writers", Arc::clone(writers).run());
         home.watch_brokers();
         Ok(hub)
     }

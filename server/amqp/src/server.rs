@@ -14,6 +14,7 @@ use tidelog_broker::replicas::Node;
 use tidelog_link::{Home, Running};
 use tidelog_proto::api::peer::amqp_server;
 use tidelog_raft::peers::Connector;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::mpsc;
 use tonic::service::Routes;
 
@@ -50,7 +51,7 @@ pub fn start(
     node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default(), hub: hub.clone() }));
     let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
     let (home, running) = Home::new(node, queues, connector, services.clone());
-    home.spawn(serve(Arc::clone(&home), metrics, hub.clone(), accepted));
+    spawn(TaskKind::Background(&home.scope), "AMQP listener", serve(Arc::clone(&home), metrics, hub.clone(), accepted));
     let relay = amqp_server::AmqpServer::new(RelayService(hub.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
     (running, services.add_service(relay), management)
 }
@@ -76,10 +77,12 @@ async fn serve(
         let home = hub.cluster.home();
         let hub = Arc::clone(&hub);
         match client {
-            Accepted::Connection(stream, origin) => {
-                home.spawn_for_client(connection::serve(hub, stream, origin, home.stopping.subscribe()))
-            }
-            Accepted::Call(call) => home.spawn_for_client(call.serve(hub)),
+            Accepted::Connection(stream, origin) => spawn(
+                TaskKind::Client(&home.scope),
+                "AMQP connection",
+                connection::serve(hub, stream, origin, home.stopping.subscribe()),
+            ),
+            Accepted::Call(call) => spawn(TaskKind::Client(&home.scope), "call of the management API", call.serve(hub)),
         };
     }
 }

@@ -63,7 +63,6 @@ use tidelog_raft::coordinator::{
 use tidelog_raft::metadata::{ClusterVersion, MetadataState};
 use tidelog_raft::{ClusterClock, CoordinateError, Coordinator, Group};
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::metrics::Removals;
@@ -78,6 +77,7 @@ pub(crate) use member::coordinate_error;
 use rebalance::{Patterns, Plan};
 use sessions::Sessions;
 use share::ShareMembers;
+use tidelog_raft::tasks::{AbortOnDrop, TaskKind, spawn};
 
 /// Interval between two checks for expired sessions. An expiry is detected at most this late.
 const TICK: Duration = Duration::from_millis(500);
@@ -105,7 +105,7 @@ const RETRY: Duration = Duration::from_millis(100);
 pub(crate) struct Coordination {
     pub(crate) groups: Arc<Groups>,
     /// Holds the coordinator's task, which is aborted when this field is dropped.
-    _task: JoinSet<()>,
+    _task: AbortOnDrop,
 }
 
 /// Attaches a coordinator to each partition of `__coordinator`, and adds replicas to that topic.
@@ -141,7 +141,7 @@ impl Feature for ConsumerGroups {
             rebalances: node.plane.metrics.rebalances.clone(),
         });
         Some(Box::new(Coordination {
-            _task: JoinSet::from_iter([node.supervisor().watch(Arc::clone(&groups).run())]),
+            _task: AbortOnDrop(spawn(TaskKind::Owned(node.supervisor()), "consumer groups", Arc::clone(&groups).run())),
             groups,
         }))
     }

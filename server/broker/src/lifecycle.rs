@@ -13,6 +13,7 @@ use tidelog_proto::security::scram::Verifier;
 use tidelog_raft::metadata::security::SecurityCommand;
 use tidelog_raft::metadata::{Address, ClusterVersion, MetadataCommand, MetadataError};
 use tidelog_raft::peers::Connector;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_raft::{Host, ProposeError, blocking};
 use tokio::time::Instant;
 
@@ -101,41 +102,32 @@ impl Node {
         first_admin: Option<Vec<Verifier>>,
     ) -> BoxFuture<'_, Result<(), StartError>> {
         Box::pin(async move {
+            let background = TaskKind::Background(&self.scope);
+            let draining = TaskKind::Draining(&self.scope);
+
             // Start these tasks before registering. The registration may not commit until this broker has voted in the
             // metadata group and added other brokers to that group.
-            self.tasks.lock().push(self.supervisor().spawn(reconcile::keep_metadata_open(Arc::clone(self))));
-            self.spawn(metadata_voters::follow(Arc::clone(self)));
-            self.spawn(look_for_others(Arc::clone(self)));
+            spawn(draining, "metadata replica", reconcile::keep_metadata_open(Arc::clone(self)));
+            spawn(background, "metadata voters", metadata_voters::follow(Arc::clone(self)));
+            spawn(background, "find other brokers", look_for_others(Arc::clone(self)));
             if let Some(verifiers) = first_admin {
                 self.found(verifiers).await?;
             }
             self.register().await?;
-            self.tasks.lock().push(self.supervisor().spawn(directory_marks::run(Arc::clone(self))));
+            spawn(draining, "directory marks", directory_marks::run(Arc::clone(self)));
             self.plane.gate.set_current();
             // The metadata is current now, so it shows which brokers make a majority.
             clock_skew::start(self).await;
             crate::tier::outages::load(self).await;
-            self.spawn(defaults::share(Arc::clone(self)));
+            spawn(background, "share defaults", defaults::share(Arc::clone(self)));
             self.registered.send_replace(true);
             // This task ends by itself instead of being cancelled, because a replica must not be dropped halfway through
             // opening or closing.
-            self.tasks.lock().push(self.supervisor().spawn(reconcile::run(Arc::clone(self))));
+            spawn(draining, "reconcile replicas", reconcile::run(Arc::clone(self)));
             // The queue supervisor is not cancelled at shutdown either: it must first wait for the queue tasks that it has
             // started.
-            self.tasks
-                .lock()
-                .push(self.supervisor().spawn(queues::supervisor::run(Arc::clone(self), Arc::clone(&services.queues))));
-            self.spawn(routing::run(Arc::clone(self)));
-            self.spawn(health::report(Arc::clone(self)));
-            self.spawn(maintenance::run(Arc::clone(self)));
-            self.spawn(maintenance::watch_disk(Arc::clone(self)));
-            self.spawn(scrub::run(Arc::clone(self)));
-            self.spawn(preferred_leaders::run(Arc::clone(self)));
-            self.spawn(healing::run(Arc::clone(self), Arc::clone(&services.healing)));
-            self.spawn(lag::run(Arc::clone(self), Arc::clone(&services.lags)));
-            self.spawn(transactions::run(Arc::clone(self), Arc::clone(&services.transactions)));
-            self.spawn(crate::tier::run(Arc::clone(self), Arc::clone(&services.restores)));
-            self.spawn(crate::restore::save::run(Arc::clone(self), Arc::clone(&services.restores)));
+            spawn(draining, "queues", queues::supervisor::run(Arc::clone(self), Arc::clone(&services.queues)));
+            self.start_maintenance(&services);
             crate::tier::store_id::await_report(self).await;
             // Answer requests after a bounded time, for the partitions that are open by then. But return, which makes the
             // broker ready, only when all replicas are open, however long that takes.
@@ -150,23 +142,24 @@ impl Node {
         })
     }
 
-    /// Runs a background task until the node stops. The task is then dropped at its current `await`. Its panic ends
-    /// the broker.
-    #[track_caller]
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut stopping = self.stopping.subscribe();
-        let task = async move {
-            tokio::select! {
-                () = task => {}
-                _ = stopping.wait_for(|stopping| *stopping) => {}
-            }
-        };
-        self.tasks.lock().push(self.supervisor().spawn(task));
-    }
-
-    /// Makes [`Node::stop`] wait for `ended`. Aborted tasks drop their references to the node a moment later.
-    pub fn stop_after(&self, ended: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().push(self.supervisor().spawn(ended));
+    /// Starts the tasks that need the current metadata.
+    fn start_maintenance(self: &Arc<Self>, services: &Services) {
+        let background = TaskKind::Background(&self.scope);
+        spawn(background, "routing", routing::run(Arc::clone(self)));
+        spawn(background, "report health", health::report(Arc::clone(self)));
+        spawn(background, "maintenance", maintenance::run(Arc::clone(self)));
+        spawn(background, "watch the disk", maintenance::watch_disk(Arc::clone(self)));
+        spawn(background, "scrub", scrub::run(Arc::clone(self)));
+        spawn(background, "preferred leaders", preferred_leaders::run(Arc::clone(self)));
+        spawn(background, "self-healing", healing::run(Arc::clone(self), Arc::clone(&services.healing)));
+        spawn(background, "group lag", lag::run(Arc::clone(self), Arc::clone(&services.lags)));
+        spawn(background, "transactions", transactions::run(Arc::clone(self), Arc::clone(&services.transactions)));
+        spawn(background, "tiered storage", crate::tier::run(Arc::clone(self), Arc::clone(&services.restores)));
+        spawn(
+            background,
+            "save the cluster",
+            crate::restore::save::run(Arc::clone(self), Arc::clone(&services.restores)),
+        );
     }
 
     /// Creates the cluster and its first admin. Both steps may be repeated after a crash.
@@ -228,12 +221,7 @@ impl Node {
     /// Something failed to close, or a background task has panicked. Acknowledged records are on disk nevertheless.
     pub fn stop(self: Arc<Self>) -> BoxFuture<'static, Result<(), StartError>> {
         Box::pin(async move {
-            self.stopping.send_replace(true);
-            let tasks = std::mem::take(&mut *self.tasks.lock());
-            for task in tasks {
-                // The supervisor catches panics, so this fails only when the runtime shuts down.
-                task.await.map_err(|_| StartError::Stopped)?;
-            }
+            self.scope.stop().await;
             let open = std::mem::take(&mut *self.partitions());
             let closing = open.into_values().map(|partition| async move { partition.group.close().await });
             let closed = reconcile::all_ended(closing).await;

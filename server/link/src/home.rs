@@ -7,8 +7,8 @@ use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::peers::Connector;
+use tidelog_raft::tasks::{Scope, TaskKind, spawn};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tonic::service::Routes;
 
@@ -17,7 +17,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a stopping broker lets its connections finish their work and close.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The broker that a protocol runs in. Only tasks from [`Home::spawn`] may hold it.
+/// The broker that a protocol runs in. Only the tasks of its `scope` may hold it.
 pub struct Home {
     pub node: Arc<Node>,
     pub queues: Arc<QueueTasks>,
@@ -27,15 +27,15 @@ pub struct Home {
     pub down: watch::Sender<Vec<BrokerId>>,
     /// Set when the broker begins to stop. It then waits a while until all receivers are dropped.
     pub stopping: watch::Sender<bool>,
-    /// Closed when the protocol has stopped. Whatever holds the node must end then.
-    pub running: watch::Receiver<()>,
+    /// The tasks of the protocol. Whatever holds the node must end when they stop.
+    pub scope: Scope,
 }
 
 /// Keeps the tasks of a protocol running until it is stopped or dropped.
 #[derive(Debug)]
 pub struct Running {
     stopping: watch::Sender<bool>,
-    running: watch::Sender<()>,
+    scope: Scope,
     home: Weak<Home>,
 }
 
@@ -47,24 +47,25 @@ impl Home {
         connector: Connector,
         services: Routes,
     ) -> (Arc<Self>, Running) {
-        let (node, down, stopping) = (Arc::clone(node), watch::Sender::default(), watch::Sender::new(false));
-        let (sender, running) = watch::channel(());
+        let stopping = watch::Sender::new(false);
+        let scope = Scope::new(node.supervisor());
         let home = Arc::new(Self {
-            node,
+            node: Arc::clone(node),
             queues: Arc::clone(queues),
             services,
             connector,
-            down,
+            down: watch::Sender::default(),
             stopping: stopping.clone(),
-            running,
+            scope: scope.clone(),
         });
-        (Arc::clone(&home), Running { stopping, running: sender, home: Arc::downgrade(&home) })
+        let running = Running { stopping, scope, home: Arc::downgrade(&home) };
+        (home, running)
     }
 
     /// Starts to keep `down` up to date.
     pub fn watch_brokers(self: &Arc<Self>) {
         let home = Arc::clone(self);
-        self.spawn(async move {
+        spawn(TaskKind::Background(&self.scope), "watch brokers", async move {
             loop {
                 let state = home.node.metadata.state().borrow().clone();
                 let down: Vec<_> =
@@ -74,30 +75,6 @@ impl Home {
             }
         });
     }
-
-    /// Runs a background task until the protocol stops. Its panic ends the broker.
-    #[track_caller]
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.node.supervisor().spawn(self.until_stopped(task));
-    }
-
-    /// Runs a task that serves one client until the protocol stops. Its panic ends only that client's work.
-    pub fn spawn_for_client(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        tokio::spawn(self.until_stopped(task))
-    }
-
-    fn until_stopped<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
-        let mut running = self.running.clone();
-        // Without the box, the block has room for the task twice: as its capture, and in `select!`.
-        let task = Box::pin(task);
-        async move {
-            tokio::select! {
-                biased;
-                _ = running.changed() => {}
-                () = task => {}
-            }
-        }
-    }
 }
 
 impl Running {
@@ -105,9 +82,15 @@ impl Running {
     pub async fn stop(self) {
         self.stopping.send_replace(true);
         drop(timeout(DRAIN_TIMEOUT, self.stopping.closed()).await);
-        drop(self.running);
+        self.scope.stop().await;
         while self.home.strong_count() > 0 {
             sleep(Duration::from_millis(1)).await;
         }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.scope.begin_stop();
     }
 }

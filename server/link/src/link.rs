@@ -59,10 +59,9 @@ impl Link for ToBroker {
         Box::pin(async move {
             let stopping = || Status::unavailable("the broker is shutting down").into();
             let home = self.home.upgrade().ok_or_else(stopping)?;
-            let mut running = home.running.clone();
             tokio::select! {
                 response = self.send(&home, request) => response,
-                _ = running.changed() => Err(stopping()),
+                () = home.scope.until_stopping() => Err(stopping()),
             }
         })
     }

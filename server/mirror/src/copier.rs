@@ -22,8 +22,8 @@ use tidelog_log::LogIdentity;
 use tidelog_proto::ids::Offset;
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{ConfigValue, MetadataState, MirrorPhase, TopicConfigKey};
+use tidelog_raft::tasks::{AbortOnDrop, TaskKind, spawn};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::error::CopyError;
@@ -49,7 +49,7 @@ struct LastLayout {
 /// The handle of a link's task, which is aborted when this is dropped.
 struct Link {
     assignments: watch::Sender<Vec<Assignment>>,
-    _task: JoinSet<()>,
+    _task: AbortOnDrop,
 }
 
 pub(crate) async fn run(run: Arc<Run>) {
@@ -90,8 +90,12 @@ async fn assign(run: &Arc<Run>, mut found: watch::Receiver<Option<LastLayout>>) 
         for (address, assignments) in plan {
             let link = links.entry(address.clone()).or_insert_with(|| {
                 let (assignments, receiver) = watch::channel(Vec::new());
-                let task = run.node().supervisor().watch(link::run(Arc::clone(run), address, receiver));
-                Link { assignments, _task: JoinSet::from_iter([task]) }
+                let task = spawn(
+                    TaskKind::Owned(run.node().supervisor()),
+                    "link of a mirror",
+                    link::run(Arc::clone(run), address, receiver),
+                );
+                Link { assignments, _task: AbortOnDrop(task) }
             });
             if *link.assignments.borrow() != assignments {
                 link.assignments.send_replace(assignments);

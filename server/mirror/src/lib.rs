@@ -53,6 +53,7 @@ use tidelog_broker::replicas::Node;
 use tidelog_link::{Home, Running};
 use tidelog_proto::api::v1::mirrors_server::MirrorsServer;
 use tidelog_raft::peers::Connector;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tonic::service::Routes;
 
 pub use self::monitor::findings;
@@ -73,7 +74,11 @@ pub fn start(
         .register_collector(monitor::Gauges { node: Arc::downgrade(node), mirrors: Arc::clone(&progress) });
     let fetched = node.plane.metrics.add("mirror_fetched_bytes", "Bytes of batches that mirrors have fetched");
     let (home, running) = Home::new(node, queues, connector, routes.clone());
-    home.spawn(runner::run(Arc::clone(&home), Arc::clone(&progress), Arc::clone(&topology), fetched));
-    home.spawn(image::remove_unused(Arc::clone(&home)));
+    spawn(
+        TaskKind::Background(&home.scope),
+        "mirrors",
+        runner::run(Arc::clone(&home), Arc::clone(&progress), Arc::clone(&topology), fetched),
+    );
+    spawn(TaskKind::Background(&home.scope), "unused images of mirrors", image::remove_unused(Arc::clone(&home)));
     (running, routes.add_service(MirrorsServer::new(calls::Service { node: Arc::clone(node), progress, topology })))
 }

@@ -10,8 +10,8 @@ use tidelog_broker::mirrors::Changes;
 use tidelog_link::Home;
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::Mirror;
+use tidelog_raft::tasks::{AbortOnDrop, TaskKind, spawn};
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::progress::{AllProgress, GroupsRound, Round};
@@ -28,7 +28,7 @@ pub(crate) async fn run(
     let node = &home.node;
     node.joined().await;
     let mut metadata = node.metadata.state();
-    let mut running = BTreeMap::<Name, (Mirror, JoinSet<()>)>::new();
+    let mut running = BTreeMap::<Name, (Mirror, Vec<AbortOnDrop>)>::new();
     loop {
         let mirrors = Arc::clone(metadata.borrow_and_update().mirrors());
         running.retain(|name, (started, _)| mirrors.get(name) == Some(started));
@@ -52,9 +52,9 @@ fn start(
     name: &Name,
     mirror: &Mirror,
     fetched_bytes: &Counter,
-) -> JoinSet<()> {
+) -> Vec<AbortOnDrop> {
     let node = &home.node;
-    let mut tasks = JoinSet::new();
+    let mut tasks = Vec::new();
     let progress = Arc::clone(all.0.lock().entry(name.clone()).or_default());
     *progress.survey.lock() = Round::default();
     *progress.groups.lock() = GroupsRound::default();
@@ -78,13 +78,13 @@ fn start(
         home: Arc::clone(home),
     });
 
-    let supervisor = node.supervisor();
-    tasks.spawn(supervisor.watch(promotion::run(Arc::clone(&run))));
+    let owned = TaskKind::Owned(node.supervisor());
+    tasks.push(AbortOnDrop(spawn(owned, "promotion of a mirror", promotion::run(Arc::clone(&run)))));
     // In a pause and after the promotion, the survey only looks for records that were left behind.
-    tasks.spawn(supervisor.watch(survey::run(Arc::clone(&run))));
+    tasks.push(AbortOnDrop(spawn(owned, "survey of a mirror", survey::run(Arc::clone(&run)))));
     if !mirror.is_paused && !mirror.is_promoted {
-        tasks.spawn(supervisor.watch(copier::run(Arc::clone(&run))));
-        tasks.spawn(supervisor.watch(groups::run(run)));
+        tasks.push(AbortOnDrop(spawn(owned, "copier of a mirror", copier::run(Arc::clone(&run)))));
+        tasks.push(AbortOnDrop(spawn(owned, "groups of a mirror", groups::run(run))));
     }
     tasks
 }

@@ -20,6 +20,7 @@ use tidelog_port::http_api::HttpApi;
 use tidelog_port::platform::{Platform, Port};
 use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_raft::metadata::ListenerName;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
@@ -147,7 +148,7 @@ impl Process {
         );
         let http = http::serve(ports.http, observed, http_stopped.map(drop));
         Self {
-            disk: tokio::spawn(disk_space::watch(environment, Arc::downgrade(&plane))),
+            disk: spawn(TaskKind::Detached, "disk space", disk_space::watch(environment, Arc::downgrade(&plane))),
             plane,
             readiness,
             grpc: tokio::spawn(grpc),

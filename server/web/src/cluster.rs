@@ -28,7 +28,6 @@ use tidelog_proto::api::v1::{self, admin_client};
 use tidelog_proto::group::GroupId;
 use tidelog_raft::metadata::{MetadataState, Queue, Topic};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::{Failure, Result, ensure, failure, unavailable};
@@ -62,9 +61,6 @@ pub(crate) struct Cluster {
     /// For each queue, wakes the other waiting calls when one call leaves jobs behind.
     wakeups: Shares,
 }
-
-/// A task that ends when this is dropped.
-pub(crate) struct Task(pub(crate) JoinHandle<()>);
 
 /// Paces the retries of one operation, and ends them [`PATIENCE`] after its start.
 pub(crate) struct Retries(Instant);
@@ -100,10 +96,6 @@ impl Cluster {
 
     pub(crate) fn id(&self) -> String {
         self.metadata.borrow().cluster_id().map_or_default(|id| id.to_string())
-    }
-
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Task {
-        Task(self.home.spawn_for_client(task))
     }
 
     /// Waits until the broker begins to stop.
@@ -249,12 +241,6 @@ impl Cluster {
         let version = call.await.map_err(unavailable)?.metadata_version;
         let mut metadata = self.metadata.clone();
         metadata.wait_for(|state| state.metadata_version().get() >= version).await.map(drop).map_err(unavailable)
-    }
-}
-
-impl Drop for Task {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }
 

@@ -24,6 +24,7 @@ use tidelog_broker::replicas::Node;
 use tidelog_link::{Home, Running};
 use tidelog_port::http_api::HttpApi;
 use tidelog_raft::peers::Connector;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -83,7 +84,7 @@ pub fn start(
         node.plane.listeners.register(Arc::new(HttpListener(weak.clone())));
         HttpApi(Arc::new(move |request| http2::serve(&weak, &gate, request)))
     });
-    home.spawn(async move {
+    spawn(TaskKind::Background(&home.scope), "HTTP API", async move {
         // A broker without clients of its own still removes the presence of lost brokers.
         server.home.node.joined().await;
         presence::created(&server.home.node).await;
@@ -185,7 +186,11 @@ impl Listener for HttpListener {
 
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {
         if let Some(server) = self.0.upgrade() {
-            server.home.spawn_for_client(http1::serve(Arc::clone(&server), stream, caller.origin));
+            spawn(
+                TaskKind::Client(&server.home.scope),
+                "HTTP connection",
+                http1::serve(Arc::clone(&server), stream, caller.origin),
+            );
         }
         Box::pin(async {})
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tidelog_client::{ConfigChange, NewTopic, Offset, Position, Record};
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::PartitionId;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::time::{sleep, timeout};
 
 use crate::running::{PATIENCE, Running, create, next, send};
@@ -76,10 +77,10 @@ async fn broker_keeps_the_states_of_all_partitions_within_its_limit() {
 async fn a_background_task_that_panics_ends_the_broker_with_an_error() {
     let (running, client) = Running::with_topic("t", 1).await;
     send(&client, [Record::to("t").value("x")]).await;
-    running.broker.node().spawn(async { panic!("planted") });
+    spawn(TaskKind::Background(&running.broker.node().scope), "doomed", async { panic!("planted") });
     timeout(PATIENCE, running.broker.failed()).await.unwrap();
     let error = running.broker.stop().await.unwrap_err().to_string();
-    assert!(error.contains(file!()) && error.ends_with("has panicked: planted"), "{error}");
+    assert!(error.contains("doomed") && error.ends_with("has panicked: planted"), "{error}");
 }
 
 #[tokio::test]

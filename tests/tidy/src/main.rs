@@ -11,6 +11,7 @@ mod guards;
 mod layers;
 mod messages;
 mod source;
+mod spawns;
 mod surroundings;
 mod tree;
 mod unsafety;
@@ -31,6 +32,11 @@ fn layers_depend_only_downwards() {
 #[test]
 fn modules_do_not_import_each_other_in_circles() {
     assert_tidy(&circles::complaints(&TREE.sources));
+}
+
+#[test]
+fn every_task_has_a_kind() {
+    assert_tidy(&spawns::complaints(&TREE.sources));
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
-use futures_util::FutureExt;
 use openraft::entry::RaftEntry;
 use tidelog_log::storage::Durability;
 use tidelog_log::{AppendError, LogWriter, WriteError};
@@ -13,6 +12,7 @@ use tokio::time::sleep;
 use super::{READ_BYTES_MAX, SharedStore};
 use crate::consensus::disk_full::{RETRY, Stalled};
 use crate::consensus::storage_requests::ask_writer;
+use crate::tasks::{TaskKind, spawn};
 
 impl SharedStore {
     /// Handles a failed append. The append waits for a retry if the cause is transient, or if it failed only because an
@@ -32,7 +32,8 @@ impl SharedStore {
                     }
                     _ => tracing::error!(partition = %self.log.identity, %error, "partition paused"),
                 }
-                self.runtime.spawn(try_again(Arc::downgrade(self)).boxed());
+                let _runtime = self.runtime.enter();
+                spawn(TaskKind::Detached, "retry appends", try_again(Arc::downgrade(self)));
             }
             error if was_stalled && (is_transient || matches!(error, AppendError::Chain { .. })) => {
                 // Keep the queue in log order: later appends may have been queued while this one was still in flight.
@@ -80,7 +81,8 @@ impl SharedStore {
                 }
             }
         };
-        self.runtime.spawn(retries.boxed());
+        let _runtime = self.runtime.enter();
+        spawn(TaskKind::Detached, "retry a request", retries);
         Ok(())
     }
 

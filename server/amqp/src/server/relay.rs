@@ -23,10 +23,9 @@ impl Amqp for RelayService {
         if !request.messages.is_empty() {
             return Ok(Response::new(hub.relay.receive(request)));
         }
-        let mut running = hub.cluster.home().running.clone();
         tokio::select! {
             read = hub.log.read_to(request.topology_end) => read.map_err(|fault| Status::unavailable(fault.text))?,
-            _ = running.changed() => {}
+            () = hub.cluster.home().scope.until_stopping() => {}
         }
         Ok(Response::new(RelayResponse::default()))
     }

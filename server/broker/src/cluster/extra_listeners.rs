@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_raft::metadata::{ClusterVersion, ListenerAddresses, MetadataCommand, MetadataState};
+use tidelog_raft::tasks::{TaskKind, spawn};
 
 use crate::config::BrokerConfig;
 use crate::replicas::Node;
@@ -28,7 +29,7 @@ pub async fn publish(node: &Arc<Node>, listeners: ListenerAddresses) {
         tracing::warn!("{warning}");
     }
     let held = Arc::clone(node);
-    node.spawn(async move {
+    spawn(TaskKind::Background(&node.scope), "publish listeners", async move {
         // The wait cannot fail, because the task holds the node.
         drop(held.metadata.state().wait_for(is_supported).await);
         while !held.propose_or_log(&command).await {

@@ -14,6 +14,7 @@ use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tidelog_proto::ids::PartitionId;
 use tidelog_raft::metadata::Home;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_raft::tier::{Footer, ObjectName};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::coop::unconstrained;
@@ -233,7 +234,7 @@ impl Cache {
         }
 
         let cache = Arc::clone(self);
-        tokio::spawn(async move {
+        spawn(TaskKind::Detached, "download", async move {
             let mut failed = Vec::new();
             for ((key, sender), content) in senders.into_iter().zip(download.await) {
                 if content.is_err() {

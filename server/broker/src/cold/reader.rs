@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tidelog_proto::frame::FrameSeed;
 use tidelog_proto::ids::{Offset, PartitionId};
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_raft::tier::{Chunk, Row, Span, TierState};
 
 use super::bucket::Bucket;
@@ -121,7 +122,7 @@ impl Objects {
         let wanted = (AHEAD_GROWTH * last.piece.chunks_ahead).clamp(FIRST_CHUNKS_AHEAD, CHUNKS_AHEAD_MAX);
         let chunks_ahead = wanted.min(chunks_max);
         let mut offset = last.offsets().end;
-        tokio::spawn(async move {
+        spawn(TaskKind::Detached, "read ahead", async move {
             let mut left = chunks_ahead;
             while left > 0 && offset < end {
                 let is_wanted = |span: &Span| offset < span.end.offset && span.start.offset < end;

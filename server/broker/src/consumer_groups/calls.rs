@@ -13,6 +13,7 @@ use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{ConsumerGroup, GroupChange, GroupError, GroupOutcome, Member};
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::mpsc;
 
 use super::group_lags::SharedLags;
@@ -32,7 +33,7 @@ const ANSWERS_MAX: usize = 4;
 pub fn join(node: Arc<Node>, access: Access, requests: CallStream<v1::JoinRequest>) -> CallStream<v1::JoinResponse> {
     let (answers, mut receiver) = mpsc::channel(ANSWERS_MAX);
     // Serve the member in a separate task, so that a cancelled stream cannot interrupt a join halfway.
-    tokio::spawn(async move {
+    spawn(TaskKind::Detached, "group member", async move {
         if let Err(error) = serve(node, access, requests, &answers).await {
             drop(answers.send(Err(error)).await);
         }

@@ -14,6 +14,7 @@ use tidelog_proto::api::{IsolationLevel, v1};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_raft::{AppendedBatch, Pending, ProduceError, WholeLog};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
@@ -62,7 +63,7 @@ pub(super) async fn append(
     ids.in_flight.insert(id.name, InFlight { content: id.content, outcome: outcome.clone() });
     let settled = settle(Arc::downgrade(partition), ids.epoch, id, outcome);
     let (answer, answered) = oneshot::channel();
-    tokio::spawn(async move { drop(answer.send(settled.await)) });
+    spawn(TaskKind::Detached, "idempotent write", async move { drop(answer.send(settled.await)) });
     Ok(answered.into())
 }
 
@@ -85,7 +86,7 @@ fn first_outcome(ids: &WriteIds, id: WriteId) -> Result<Option<Pending>, Box<v1:
     } else if let Some(first) = ids.in_flight.get(&id.name) {
         check_content(id, first.content)?;
         let outcome = first.outcome.clone();
-        tokio::spawn(async move {
+        spawn(TaskKind::Detached, "repeated write", async move {
             drop(answer.send(outcome.await.map(|first| AppendedBatch { is_duplicate: true, ..first })));
         });
     } else {
@@ -109,7 +110,7 @@ async fn current_ids<'a>(
 ) -> Result<&'a mut WriteIds, Box<v1::Error>> {
     let empty = |epoch| WriteIds::new(epoch, plane.write_id_total.clone());
     let ids = slot.get_or_insert_with(|| {
-        tokio::spawn(expire(Arc::downgrade(partition)));
+        spawn(TaskKind::Detached, "expire idempotency keys", expire(Arc::downgrade(partition)));
         Box::new(empty(partition.log().leadership().borrow().epoch))
     });
     loop {

@@ -15,6 +15,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::MemberId;
 use tidelog_raft::metadata::{MetadataState, Queue};
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{Semaphore, mpsc, watch};
 
 use self::definition::{readable, task, unknown};
@@ -48,7 +49,7 @@ pub fn consume(
     let (answers, mut receiver) = mpsc::unbounded_channel();
     let stream = tasks.next_stream();
     // Serve the stream in a separate task, which outlives the call and so can report that the client has disconnected.
-    tokio::spawn(async move {
+    spawn(TaskKind::Detached, "queue member", async move {
         if let Err(error) = serve(node, &tasks, access, requests, stream, &answers).await {
             drop(answers.send(Err(error)));
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_raft::{ClockDoubt, ReplicatedLog as _};
 use tokio::time::{Instant, sleep};
 
@@ -29,19 +30,19 @@ pub(crate) async fn start(node: &Arc<Node>) {
         compare(node);
     }
     let held = Arc::clone(node);
-    node.spawn(async move {
+    spawn(TaskKind::Background(&node.scope), "compare clocks", async move {
         loop {
             sleep(INTERVAL).await;
             compare(&held);
         }
     });
     // This task ends by itself, so that no write follows the shutdown.
-    node.tasks.lock().push(node.supervisor().spawn(store_lost_time(Arc::clone(node))));
+    spawn(TaskKind::Draining(&node.scope), "store lost time", store_lost_time(Arc::clone(node)));
 }
 
 /// Keeps the stored lost time current, until the node stops. A slow disk must not delay the comparisons.
 async fn store_lost_time(node: Arc<Node>) {
-    let mut stopping = node.stopping.subscribe();
+    let mut stopping = node.scope.stopping();
     let mut jumps = node.clock().jumps();
     let mut stored_digest = None;
     let mut stored_at = Instant::now();

@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the node stops, and exchanges the marks a last time then.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut stopping = node.stopping.subscribe();
+    let mut stopping = node.scope.stopping();
     let mut is_last = false;
     loop {
         if let Err(error) = node.peers().exchange_marks(is_last).await {

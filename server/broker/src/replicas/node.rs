@@ -13,9 +13,9 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId};
 use tidelog_raft::metadata::{Address, MetadataCommand};
 use tidelog_raft::peers::Peers;
+use tidelog_raft::tasks::Scope;
 use tidelog_raft::{ClusterClock, Host, Leadership, MetadataGroup, ReplicatedLog as _, Supervisor};
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
 
 use super::defaults::{Defaults, Reports};
 use super::feature::Feature;
@@ -86,9 +86,8 @@ pub struct Node {
     pub registered: watch::Sender<bool>,
     /// Becomes `true` once the broker is registered and its partitions are open, or have had some time to open.
     pub(crate) joined: watch::Sender<bool>,
-    /// Becomes `true` once the background tasks must end.
-    pub(crate) stopping: watch::Sender<bool>,
-    pub(crate) tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// The background tasks. They stop before the replicas close.
+    pub scope: Scope,
     /// The topics that still need more replicas. Updated by calls that create topics and partitions, and by the task
     /// that adds replicas.
     pub growing_topics: Mutex<GrowingTopics>,
@@ -128,6 +127,7 @@ impl Node {
             alert_checks: OnDemand::default(),
             schedule_failures: Mutex::default(),
             security_turn: tokio::sync::Mutex::default(),
+            scope: Scope::new(host.peers().supervisor()),
             started_ms: host.environment().now_ms(),
             reports: watch::Sender::default(),
             config: Arc::clone(&plane.config),
@@ -153,8 +153,6 @@ impl Node {
             reconcile_again: Notify::new(),
             registered: watch::Sender::new(false),
             joined: watch::Sender::new(false),
-            stopping: watch::Sender::new(false),
-            tasks: Mutex::default(),
             growing_topics: Mutex::default(),
         }
     }
@@ -287,11 +285,10 @@ impl Node {
 
     /// Proposes an idempotent metadata change, and logs a failure; returns `false` if it failed.
     pub(crate) async fn propose_or_log(&self, command: &MetadataCommand) -> bool {
-        let mut stopping = self.stopping.subscribe();
         let proposed = tokio::select! {
             proposed = self.metadata.propose(command) => proposed,
             // Abandon the proposal at shutdown, because it may wait for a quorum forever.
-            _ = stopping.wait_for(|stopping| *stopping) => return false,
+            () = self.scope.until_stopping() => return false,
         };
         match proposed {
             Ok(_) => true,

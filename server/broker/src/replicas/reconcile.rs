@@ -91,7 +91,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 async fn follow_metadata(node: Arc<Node>, reconciled: &watch::Sender<MetadataState>, seedings: &Seedings) {
-    let (mut state, mut stopping) = (node.metadata.state(), node.stopping.subscribe());
+    let (mut state, mut stopping) = (node.metadata.state(), node.scope.stopping());
     let (mut known, mut failed) = (MetadataState::new(), Topics::new());
     let mut reports = node.reports.subscribe();
     let (mut back_off, mut retry_at) = (BackOff::default(), None);
@@ -320,7 +320,7 @@ async fn open_missing(node: &Arc<Node>, wanted: &Wanted, seedings: &Seedings) ->
     };
     let opened = missing.into_iter().map(|(identity, wanted)| open_one(Arc::clone(node), identity, wanted, seedings));
     // At shutdown, finish the replicas that are being opened, and leave the others.
-    let opened = stream::iter(opened).take_while(|_| ready(!*node.stopping.borrow()));
+    let opened = stream::iter(opened).take_while(|_| ready(!*node.scope.stopping().borrow()));
     opened.buffer_unordered(AT_ONCE).filter_map(ready).boxed().collect().await
 }
 
@@ -469,7 +469,7 @@ pub(crate) async fn all_ended(ending: impl Iterator<Item = impl Future<Output = 
 
 /// Reopens the replica of the metadata group whenever it has stopped after an error, until the node stops.
 pub(crate) async fn keep_metadata_open(node: Arc<Node>) {
-    let (mut stopping, mut back_off) = (node.stopping.subscribe(), BackOff::default());
+    let (mut stopping, mut back_off) = (node.scope.stopping(), BackOff::default());
     loop {
         let retry = async {
             node.metadata.stopped().await;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use tidelog_broker::mirrors::{Reserved, Target};
 use tidelog_proto::ids::Offset;
 use tidelog_raft::ProduceError;
+use tidelog_raft::tasks::{AbortOnDrop, TaskKind, spawn};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
 
 use crate::run::Run;
 
@@ -15,7 +15,7 @@ use crate::run::Run;
 pub(super) struct Writer {
     writes: mpsc::Sender<Write>,
     failure: oneshot::Receiver<ProduceError>,
-    _task: JoinSet<()>,
+    _task: AbortOnDrop,
 }
 
 pub(super) struct Write {
@@ -30,7 +30,7 @@ impl Writer {
         let (writes, mut queue) = mpsc::channel(1);
         let (failed, failure) = oneshot::channel();
         let own_run = Arc::clone(run);
-        let task = run.node().supervisor().watch(async move {
+        let task = spawn(TaskKind::Owned(run.node().supervisor()), "writer of a mirror", async move {
             while let Some(write) = queue.recv().await {
                 if let Err(error) = commit(&own_run, &target, first_offset, write).await {
                     drop(failed.send(error));
@@ -38,7 +38,7 @@ impl Writer {
                 }
             }
         });
-        Self { writes, failure, _task: JoinSet::from_iter([task]) }
+        Self { writes, failure, _task: AbortOnDrop(task) }
     }
 
     pub(super) fn has_room(&self) -> bool {

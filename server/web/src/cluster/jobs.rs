@@ -15,6 +15,7 @@ use tidelog_proto::api::v1::settlement::Outcome;
 use tidelog_proto::api::v1::{self, queues_client};
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_raft::metadata::{Queue, Topic};
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -88,7 +89,7 @@ impl Cluster {
         let (mut caller, answer) = oneshot::channel();
         let (take, taken) = oneshot::channel();
         // A task, because a leader may lock jobs for a request whose caller has just left.
-        self.home.spawn_for_client(async move {
+        spawn(TaskKind::Client(&self.home.scope), "take jobs", async move {
             let jobs = cluster.lock(&receiver, &mut caller).await;
             let receipts: Vec<_> = jobs.iter().flatten().map(|job| receiver.receipt(job)).collect();
             drop(caller.send(jobs));
@@ -105,7 +106,7 @@ impl Cluster {
                 // If the release fails, the lock still expires.
                 let release =
                     async move { drop(own.settle(&permits, &topic, &receipt, Outcome::Release(release)).await) };
-                cluster.home.spawn_for_client(release);
+                spawn(TaskKind::Client(&cluster.home.scope), "release jobs", release);
             }
         });
 

@@ -12,6 +12,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use tidelog_broker::access::gate::Gate;
 use tidelog_broker::connections::Caller;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{mpsc, oneshot};
 use tonic::body::Body;
 
@@ -24,7 +25,11 @@ use crate::text::CHUNK_BYTES_MAX;
 pub(super) fn serve(server: &Weak<Server>, gate: &Gate, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
     let (sender, response) = oneshot::channel();
     if let Some(server) = server.upgrade() {
-        server.home.spawn_for_client(exchange(Arc::clone(&server), request, sender).map(drop));
+        spawn(
+            TaskKind::Client(&server.home.scope),
+            "HTTP request",
+            exchange(Arc::clone(&server), request, sender).map(drop),
+        );
     } else {
         let head = request.into_parts().0;
         drop(sender.send(origins::share(gate, &head, reply::error_for(&head, &Failure::stopping())).map(whole)));

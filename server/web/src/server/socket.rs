@@ -17,6 +17,7 @@ use tidelog_client::TopicName;
 use tidelog_link::Counted;
 use tidelog_log::LogIdentity;
 use tidelog_proto::record_json::{self, JsonRecord};
+use tidelog_raft::tasks::{AbortOnDrop, TaskKind, spawn};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
@@ -27,7 +28,6 @@ use super::Server;
 use super::output::{FRAME_BYTES_MAX, Output, Socket, message};
 use crate::api::write::Accepted;
 use crate::api::{Api, SOCKET};
-use crate::cluster::Task;
 use crate::cluster::page::LAST_MAX;
 use crate::cursor::{Start, clock};
 use crate::failure::{Failure, Result, ensure, failure, invalid};
@@ -90,7 +90,7 @@ struct Session<'a> {
     output: Arc<Output>,
     rights: watch::Sender<Arc<Rights>>,
     /// By the JSON of their IDs.
-    subscriptions: Vec<(String, Task)>,
+    subscriptions: Vec<(String, AbortOnDrop)>,
     /// The topics of subscriptions that may still look for their start. Each channel closes once it is found.
     opening: Vec<(String, oneshot::Sender<()>)>,
     writes: Arc<Semaphore>,
@@ -300,7 +300,7 @@ impl Session<'_> {
         self.opening.push((topic, opened));
         let output = Arc::clone(&self.output);
         let own_id = id.to_owned();
-        let task = self.api.cluster.spawn(async move {
+        let task = AbortOnDrop(spawn(TaskKind::Client(&self.api.cluster.home.scope), "subscription", async move {
             // The box frees the memory of the opening, which an idle subscription would otherwise keep.
             let mut subscription = match Box::pin(streams.subscribe(rights, wanted)).await {
                 Ok(subscription) => subscription,
@@ -313,7 +313,7 @@ impl Session<'_> {
                     events.into_iter().map(|(event, cursor)| message(&own_id, event.name, cursor.text(), &event.data));
                 let Some(()) = output.send(messages.collect()).await else { return };
             }
-        });
+        }));
         self.subscriptions.push((id.to_owned(), task));
         Ok(())
     }
@@ -385,7 +385,7 @@ impl Session<'_> {
         let cluster = Arc::clone(&self.api.cluster);
         let output = Arc::clone(&self.output);
         let id = id.to_owned();
-        self.api.cluster.home.spawn_for_client(async move {
+        spawn(TaskKind::Client(&self.api.cluster.home.scope), "command of a WebSocket", async move {
             OptionFuture::from(earlier).await;
             output.answer(&id, accepted.result(&cluster).await.map(|stored| stored.json())).await;
             drop(unanswered);

@@ -15,6 +15,7 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_client::{ConsumedBatch, Consumer, RecordView};
 use tidelog_link::Counted;
 use tidelog_raft::metadata::Topic;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::Streams;
@@ -84,7 +85,7 @@ impl Streams {
         let feed = found.cloned().unwrap_or_else(|| {
             let state = Mutex::new(State { offsets: range.end.offsets.clone(), ..State::default() });
             let feed = feeds.push_mut(Arc::new(Feed { permit: range.permit.clone(), topic: Arc::clone(topic), state }));
-            self.cluster.home.spawn(Arc::clone(self).run(Arc::clone(feed)));
+            spawn(TaskKind::Background(&self.cluster.home.scope), "feed", Arc::clone(self).run(Arc::clone(feed)));
             Arc::clone(feed)
         });
         let mut state = feed.state.lock();

@@ -19,6 +19,7 @@ use tidelog_client::TopicName;
 use tidelog_proto::record_json::JsonRecord;
 use tidelog_proto::security::PRESENCE_TOPIC;
 use tidelog_raft::metadata::{ConfigValue, TopicConfigKey};
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -80,8 +81,8 @@ impl Presence {
             entered: Notify::new(),
             failures: Attempts::default(),
         });
-        cluster.home.spawn(Arc::clone(&presence).follow());
-        cluster.home.spawn(Arc::clone(&presence).reconcile());
+        spawn(TaskKind::Background(&cluster.home.scope), "follow presence", Arc::clone(&presence).follow());
+        spawn(TaskKind::Background(&cluster.home.scope), "reconcile presence", Arc::clone(&presence).reconcile());
         presence
     }
 

@@ -15,6 +15,7 @@ use tidelog_broker::access::quota::{Rate, Wait};
 use tidelog_client::{RecordView, TopicName};
 use tidelog_link::Counted;
 use tidelog_raft::metadata::Topic;
+use tidelog_raft::tasks::{AbortOnDrop, TaskKind, spawn};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -24,7 +25,7 @@ use super::presence::Visit;
 use super::{STREAMS_PER_CONNECTION, Streams};
 use crate::cluster::locate::Range;
 use crate::cluster::page::PageRoom;
-use crate::cluster::{Cluster, Retries, Task};
+use crate::cluster::{Cluster, Retries};
 use crate::cursor::{Cursor, Start};
 use crate::failure::{Failure, Result, ensure, failure};
 use crate::rights::Rights;
@@ -68,7 +69,7 @@ pub(crate) struct Subscription {
     is_live: bool,
     /// Why the stream has ended.
     pub(crate) failure: Option<Failure>,
-    _held: (Task, Counted, Option<OwnedSemaphorePermit>),
+    _held: (AbortOnDrop, Counted, Option<OwnedSemaphorePermit>),
 }
 
 impl Streams {
@@ -123,7 +124,11 @@ impl Streams {
             room: PageRoom::default(),
             is_live: false,
             failure: None,
-            _held: (cluster.spawn(guard), counted, share),
+            _held: (
+                AbortOnDrop(spawn(TaskKind::Client(&cluster.home.scope), "guard of a subscription", guard)),
+                counted,
+                share,
+            ),
         });
 
         subscription.attach(gap);

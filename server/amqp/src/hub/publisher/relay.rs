@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tidelog_broker::removal::Removal;
 use tidelog_proto::api::peer::{RelayRequest, RelayResponse, RelayedMessage};
 use tidelog_proto::ids::BrokerId;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -74,7 +75,11 @@ impl Relay {
 
         let start = || {
             let (sender, waiting) = mpsc::unbounded_channel();
-            self.cluster.home().spawn(Arc::clone(self).relay_all(to, waiting));
+            spawn(
+                TaskKind::Background(&self.cluster.home().scope),
+                "AMQP relay",
+                Arc::clone(self).relay_all(to, waiting),
+            );
             sender
         };
         let (reply, outcome) = oneshot::channel();

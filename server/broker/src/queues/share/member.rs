@@ -14,6 +14,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, MemberId};
 use tidelog_proto::ids::PartitionId;
 use tidelog_raft::metadata::ShareQueue;
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::{TryRecvError, TrySendError};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
@@ -286,10 +287,10 @@ impl Drop for ShareMember {
         // A shutdown of the broker counts against no record.
         let command = if *self.ending.borrow() { Command::Leave(self.stream) } else { Command::Gone(self.stream) };
         if let Err(TrySendError::Full(command)) = self.task.try_send(command)
-            && let Ok(runtime) = Handle::try_current()
+            && Handle::try_current().is_ok()
         {
             let task = self.task.clone();
-            runtime.spawn(async move { drop(task.send(command).await) });
+            spawn(TaskKind::Detached, "leave a queue", async move { drop(task.send(command).await) });
         }
     }
 }

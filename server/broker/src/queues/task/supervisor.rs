@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
 use tidelog_raft::metadata::{MetadataState, Queue};
+use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 
@@ -38,7 +39,7 @@ enum Change {
 /// Starts and stops tasks as queues are created and deleted, until the node stops.
 pub(crate) async fn run(node: Arc<Node>, queues: Arc<QueueTasks>) {
     let mut metadata = node.metadata.state();
-    let mut stopping = node.stopping.subscribe();
+    let mut stopping = node.scope.stopping();
     let mut tasks = BTreeMap::<GroupId, Running>::new();
     let mut known = Known::default();
     let mut monitor = std::pin::pin!(monitor::run(&node, &queues));
@@ -54,7 +55,10 @@ pub(crate) async fn run(node: Arc<Node>, queues: Arc<QueueTasks>) {
                     let run = QueueTask::new(Arc::clone(&node), Arc::clone(&queues), queue)
                         .run(receiver, Arc::clone(&outdated));
                     queues.mark_changed(&name);
-                    tasks.insert(name, Running { task: node.supervisor().spawn(run), outdated });
+                    tasks.insert(
+                        name,
+                        Running { task: spawn(TaskKind::Owned(node.supervisor()), "queue", run), outdated },
+                    );
                 }
                 Change::Refresh(name) => tasks.get(&name).into_iter().for_each(|task| task.outdated.notify_one()),
                 Change::Stop(name) => {
