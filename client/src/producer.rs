@@ -95,13 +95,13 @@ impl Producer {
     ) -> Self {
         let batch_bytes = batches.batch_bytes as usize;
         let buffer_bytes = batches.buffer_bytes;
-        let gathering = Arc::new(ProducerShared::new(batches, partitioner, !cluster.connections.is_embedded()));
+        let shared = Arc::new(ProducerShared::new(batches, partitioner, !cluster.connections.is_embedded()));
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        cluster.spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&gathering), receiver, sending).run());
+        cluster.spawn(SenderTask::new(Arc::clone(&cluster), Arc::clone(&shared), receiver, sending).run());
         let SendSettings { delivery_timeout, acks, is_idempotent, .. } = sending;
         Self {
             cluster,
-            shared: gathering,
+            shared,
             commands,
             batch_bytes,
             buffer_bytes,

@@ -10,7 +10,7 @@ mod text_search;
 
 pub(super) use self::codec::Codec;
 pub(super) use self::markup::{Shape, facts, key_line, unfolded, unfolding, whole};
-pub(super) use self::query::{Query, Sieve, Skipped};
+pub(super) use self::query::{Query, RecordFilter, Skipped};
 pub(super) use self::readable::{Part, Readable};
 pub(crate) use self::schemas::Schemas;
 pub(super) use self::schemas::Side;

@@ -39,7 +39,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use tidelog_broker::finding::Finding;
 use tidelog_broker::replicas::Node;
-use tidelog_link::Home;
+use tidelog_link::ProtocolContext;
 use tidelog_proto::security::Name;
 use tidelog_raft::tasks::{TaskKind, spawn};
 use tokio::sync::{mpsc, watch};
@@ -138,9 +138,13 @@ impl HubHandle {
 
 impl Hub {
     /// Builds the parts, and starts their tasks.
-    pub(crate) async fn start(home: Arc<Home>, metrics: Arc<Metrics>, handle: &HubHandle) -> Result<Arc<Self>> {
+    pub(crate) async fn start(
+        protocol: Arc<ProtocolContext>,
+        metrics: Arc<Metrics>,
+        handle: &HubHandle,
+    ) -> Result<Arc<Self>> {
         let (dead, of_exclusive_queues) = mpsc::unbounded_channel();
-        let hub = Arc::new(Self::new(Arc::clone(&home), metrics, dead).await?);
+        let hub = Arc::new(Self::new(Arc::clone(&protocol), metrics, dead).await?);
         let Self { cluster, live, log, declarations, native, storage, alerts, writers, .. } = &*hub;
 
         handle.0.get_or_init(|| Arc::downgrade(&hub));
@@ -154,7 +158,7 @@ impl Hub {
         let forwarder =
             DeadLetterForwarder::new(cluster, alerts, log, storage, &hub.imports, writers, &hub.letter_publisher);
 
-        let background = TaskKind::Background(&home.scope);
+        let background = TaskKind::Background(&protocol.scope);
         spawn(background, "AMQP topology", Arc::clone(log).follow());
         spawn(background, "AMQP sweep", sweeper.run(watched));
         spawn(background, "AMQP queue expiry", expiry.run(watched_changes));
@@ -169,12 +173,16 @@ impl Hub {
         writers.note_rules();
         spawn(background, "AMQP rules", Arc::clone(writers).follow_rules());
         spawn(background, "AMQP former writers", Arc::clone(writers).run());
-        home.watch_brokers();
+        protocol.watch_brokers();
         Ok(hub)
     }
 
-    async fn new(home: Arc<Home>, metrics: Arc<Metrics>, dead: mpsc::UnboundedSender<Dead>) -> Result<Self> {
-        let cluster = Arc::new(Cluster::new(home)?);
+    async fn new(
+        protocol: Arc<ProtocolContext>,
+        metrics: Arc<Metrics>,
+        dead: mpsc::UnboundedSender<Dead>,
+    ) -> Result<Self> {
+        let cluster = Arc::new(Cluster::new(protocol)?);
         let alerts = Arc::new(LetterAlerts::new());
         let live = Arc::new(LiveEntries::new(&cluster, &metrics, dead));
         let log = Arc::new(TopologyLog::new(&cluster, &live).await?);

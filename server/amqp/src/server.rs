@@ -11,7 +11,7 @@ use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
 use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
-use tidelog_link::{Home, Running};
+use tidelog_link::{ProtocolContext, Running};
 use tidelog_proto::api::peer::amqp_server;
 use tidelog_raft::peers::Connector;
 use tidelog_raft::tasks::{TaskKind, spawn};
@@ -50,39 +50,45 @@ pub fn start(
     let server = node.config.amqp.then_some(sender);
     node.plane.listeners.register(Arc::new(AmqpListener { server, refused: Attempts::default(), hub: hub.clone() }));
     let metrics = Arc::new(Metrics::registered(&node.plane.metrics));
-    let (home, running) = Home::new(node, queues, connector, services.clone());
-    spawn(TaskKind::Background(&home.scope), "AMQP listener", serve(Arc::clone(&home), metrics, hub.clone(), accepted));
+    let (protocol, running) = ProtocolContext::new(node, queues, connector, services.clone());
+    spawn(
+        TaskKind::Background(&protocol.scope),
+        "AMQP listener",
+        serve(Arc::clone(&protocol), metrics, hub.clone(), accepted),
+    );
     let relay = amqp_server::AmqpServer::new(RelayService(hub.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
     (running, services.add_service(relay), management)
 }
 
 async fn serve(
-    home: Arc<Home>,
+    protocol: Arc<ProtocolContext>,
     metrics: Arc<Metrics>,
     handle: HubHandle,
     mut accepted: mpsc::UnboundedReceiver<Accepted>,
 ) {
-    home.node.joined().await;
+    protocol.node.joined().await;
     // A broker without clients of its own still sweeps and forwards dead letters for the partitions that it leads.
     let mut next = tokio::select! {
         biased;
         Some(first) = accepted.recv() => Some(first),
-        () = log::created(&home.node) => None,
+        () = log::created(&protocol.node) => None,
     };
-    let hub = match Hub::start(home, metrics, &handle).await {
+    let hub = match Hub::start(protocol, metrics, &handle).await {
         Ok(hub) => hub,
         Err(fault) => return tracing::error!(error = fault.text, "failed to start the AMQP listener"),
     };
     while let Some(client) = if next.is_some() { next.take() } else { accepted.recv().await } {
-        let home = hub.cluster.home();
+        let protocol = hub.cluster.protocol();
         let hub = Arc::clone(&hub);
         match client {
             Accepted::Connection(stream, origin) => spawn(
-                TaskKind::Client(&home.scope),
+                TaskKind::Client(&protocol.scope),
                 "AMQP connection",
-                connection::serve(hub, stream, origin, home.stopping.subscribe()),
+                connection::serve(hub, stream, origin, protocol.stopping.subscribe()),
             ),
-            Accepted::Call(call) => spawn(TaskKind::Client(&home.scope), "call of the management API", call.serve(hub)),
+            Accepted::Call(call) => {
+                spawn(TaskKind::Client(&protocol.scope), "call of the management API", call.serve(hub))
+            }
         };
     }
 }

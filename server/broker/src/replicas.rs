@@ -13,7 +13,7 @@
 //! - `maintenance`: checkpoints, and detection of stalled disks
 //! - `clean_up`: retention, compaction, and the limit on the state of idempotent producers
 //! - `clock_skew`, `defaults`: the time and the configs by which the cluster deletes
-//! - `standstills`: the periods in which this broker or another did not run
+//! - `outage_history`: the periods in which this broker or another did not run
 //! - `scrub`: verifies sealed segments
 //! - `disk_check`: checks on request that the disk works
 //! - `disks`, `reach`: whether a partition has room, and whether this broker can reach it
@@ -43,6 +43,7 @@ mod missing_replicas;
 pub(crate) mod node;
 mod old_replicas;
 pub(crate) mod open_partition;
+pub(crate) mod outage_history;
 pub(crate) mod preferred_leaders;
 pub(crate) mod producer_ids;
 mod queue_index;
@@ -52,7 +53,6 @@ pub(crate) mod reconcile;
 pub(crate) mod routing;
 pub(crate) mod scrub;
 pub(crate) mod seed;
-pub(crate) mod standstills;
 pub mod status;
 pub(crate) mod unopened;
 

@@ -14,7 +14,7 @@ use tidelog_proto::api::v1::{self, produce_ack};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use crate::Home;
+use crate::ProtocolContext;
 
 /// A connection with an open call gets a ping after this much silence, and is replaced after as much again.
 const PING_TIME: Duration = Duration::from_secs(4);
@@ -26,8 +26,8 @@ pub struct BatchSender {
 }
 
 impl BatchSender {
-    pub fn new(home: &Arc<Home>) -> Self {
-        Self { links: home.links(), by_address: Mutex::default() }
+    pub fn new(protocol: &Arc<ProtocolContext>) -> Self {
+        Self { links: protocol.links(), by_address: Mutex::default() }
     }
 
     /// Sends a batch to the broker at an address once, without a timeout, and returns the answer of that broker.

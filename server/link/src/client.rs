@@ -15,7 +15,7 @@ use tidelog_proto::api::grpc::{Method, Payload};
 use tidelog_proto::api::{peer, v1};
 use tokio::sync::mpsc;
 
-use crate::Home;
+use crate::ProtocolContext;
 
 /// A client of the broker's own cluster.
 ///
@@ -64,9 +64,9 @@ impl Needs<SeekGroup> for v1::SeekQueueRequest {}
 
 impl OwnClient {
     /// Returns a client that retries until `request_timeout`. Calls no broker.
-    pub fn new(home: &Arc<Home>, request_timeout: Duration) -> Result<Self, CallError> {
-        let builder = Client::builder(home.node.address.as_str()).allow_auto_create_topics(false);
-        embedded::client(builder.request_timeout(request_timeout).retries_max(u32::MAX), home.links()).map(Self)
+    pub fn new(protocol: &Arc<ProtocolContext>, request_timeout: Duration) -> Result<Self, CallError> {
+        let builder = Client::builder(protocol.node.address.as_str()).allow_auto_create_topics(false);
+        embedded::client(builder.request_timeout(request_timeout).retries_max(u32::MAX), protocol.links()).map(Self)
     }
 
     /// Looks a topic up, unless the client knows this many partitions of it under this ID.

@@ -9,15 +9,15 @@
 
 mod batches;
 mod client;
+mod context;
 pub mod headers;
-mod home;
 mod link;
 mod metrics;
 mod producer;
 
 pub use batches::BatchSender;
 pub use client::{MemberPermits, Needs, OwnClient, OwnRequest};
-pub use home::{Home, Running};
+pub use context::{ProtocolContext, Running};
 pub use metrics::Counted;
 pub use producer::{OwnProducer, OwnTransaction, OwnTransactionalProducer, ProducerSettings, WhenFull};
 pub use tidelog_client::embedded::{ProxyMember, Settled, settle};

@@ -23,7 +23,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-use crate::home::Home;
+use crate::context::ProtocolContext;
 
 /// A connection to a peer. Each open call holds a reference.
 type Connection = Arc<OnceCell<Channel>>;
@@ -31,7 +31,7 @@ type Connection = Arc<OnceCell<Channel>>;
 #[derive(Debug)]
 struct ToBroker {
     /// Weak, because the tasks of the client end some time after the listener.
-    home: Weak<Home>,
+    protocol: Weak<ProtocolContext>,
     endpoint: Endpoint,
     /// One is dropped after a failure, because only a new connection is authenticated.
     connections: Mutex<Vec<Connection>>,
@@ -45,11 +45,11 @@ struct WhileUp {
     _connection: Connection,
 }
 
-impl Home {
+impl ProtocolContext {
     pub(crate) fn links(self: &Arc<Self>) -> Links {
-        let home = Arc::downgrade(self);
+        let protocol = Arc::downgrade(self);
         Arc::new(move |to| {
-            Arc::new(ToBroker { home: home.clone(), endpoint: to.clone(), connections: Mutex::default() })
+            Arc::new(ToBroker { protocol: protocol.clone(), endpoint: to.clone(), connections: Mutex::default() })
         })
     }
 }
@@ -58,30 +58,30 @@ impl Link for ToBroker {
     fn call(self: Arc<Self>, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, StdError>> {
         Box::pin(async move {
             let stopping = || Status::unavailable("the broker is shutting down").into();
-            let home = self.home.upgrade().ok_or_else(stopping)?;
+            let protocol = self.protocol.upgrade().ok_or_else(stopping)?;
             tokio::select! {
-                response = self.send(&home, request) => response,
-                () = home.scope.until_stopping() => Err(stopping()),
+                response = self.send(&protocol, request) => response,
+                () = protocol.scope.until_stopping() => Err(stopping()),
             }
         })
     }
 }
 
 impl ToBroker {
-    async fn send(&self, home: &Home, mut request: Request<Body>) -> Result<Response<Body>, StdError> {
-        let (node, address) = (&home.node, self.endpoint.uri().authority().map_or("", |it| it.as_str()));
+    async fn send(&self, protocol: &ProtocolContext, mut request: Request<Body>) -> Result<Response<Body>, StdError> {
+        let (node, address) = (&protocol.node, self.endpoint.uri().authority().map_or("", |it| it.as_str()));
         // Another broker may not know a topic yet that this one has just created.
         if address == node.address.as_str() || request.uri().path() == METADATA.path() {
             let origin = Arc::new(Origin::new(std::net::Ipv4Addr::LOCALHOST.into(), false, None));
             let caller = Caller { origin, budget: node.plane.in_flight_budget(), receive_budget: Default::default() };
             request.extensions_mut().insert(caller);
             request.extensions_mut().insert(Access::own(&node.plane.gate));
-            return Ok(home.services.clone().oneshot(request).await?);
+            return Ok(protocol.services.clone().oneshot(request).await?);
         }
         let state = node.metadata.state().borrow().clone();
         let broker = state.brokers().find(|(_, broker)| broker.address.as_str() == address).map(|(id, _)| id);
         let connection = self.connection_with_room(node.config.streams_per_connection_max as usize);
-        let mut down = home.down.subscribe();
+        let mut down = protocol.down.subscribe();
         let mut is_down =
             async move { drop(down.wait_for(|down| broker.is_some_and(|id| down.contains(&id))).await) }.boxed();
         tokio::select! {
@@ -90,7 +90,7 @@ impl ToBroker {
                 self.connections.lock().clear();
                 Err(offline().into())
             }
-            response = self.send_to_peer(home, broker, &connection, request) => {
+            response = self.send_to_peer(protocol, broker, &connection, request) => {
                 Ok(response?.map(|body| Body::new(WhileUp { body, is_down: is_down.fuse(), _connection: connection })))
             }
         }
@@ -105,12 +105,12 @@ impl ToBroker {
 
     async fn send_to_peer(
         &self,
-        home: &Home,
+        protocol: &ProtocolContext,
         broker: Option<BrokerId>,
         connection: &Connection,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, StdError> {
-        let open = || home.connector.open(self.endpoint.clone(), broker);
+        let open = || protocol.connector.open(self.endpoint.clone(), broker);
         let channel = connection.get_or_try_init(open).await.map_err(|status| Status::unavailable(status.message()))?;
         request.headers_mut().insert(OWN_CLIENT, HeaderValue::from_static("1"));
         let error = match channel.clone().oneshot(request).await {

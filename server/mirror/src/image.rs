@@ -19,7 +19,7 @@ use tidelog_broker::mirrors;
 use tidelog_client::{
     CallError, ConsumeError, ConsumerConfigError, ProduceError, ProducerConfigError, RecordRef, SendError,
 };
-use tidelog_link::{Home, OwnClient, OwnProducer, ProducerSettings, WhenFull};
+use tidelog_link::{OwnClient, OwnProducer, ProducerSettings, ProtocolContext, WhenFull};
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
@@ -75,7 +75,7 @@ pub(crate) struct Parts(BTreeMap<String, Bytes>);
 
 /// A writer of the image.
 pub(crate) struct Image {
-    home: Arc<Home>,
+    protocol: Arc<ProtocolContext>,
     /// Created at the first write, because most mirrors have no image.
     writer: Option<(OwnClient, OwnProducer)>,
     /// For each key, the checksum of the value that this writer has stored last, and when. It saves repeated writes.
@@ -139,8 +139,8 @@ enum CleanUpError {
 }
 
 impl Image {
-    pub(crate) fn new(home: &Arc<Home>) -> Self {
-        Self { home: Arc::clone(home), writer: None, written: BTreeMap::new() }
+    pub(crate) fn new(protocol: &Arc<ProtocolContext>) -> Self {
+        Self { protocol: Arc::clone(protocol), writer: None, written: BTreeMap::new() }
     }
 
     /// Stores a part durably, or removes it.
@@ -148,7 +148,7 @@ impl Image {
         let key = part.to_string();
         let checksum = value.map_or([0; 32], sha256);
         let is_stored = self.written.get(&key).is_some_and(|(stored, _)| *stored == checksum);
-        if is_stored || value.is_none() && topic(&state(&self.home)).is_none() {
+        if is_stored || value.is_none() && topic(&state(&self.protocol)).is_none() {
             return Ok(());
         }
 
@@ -165,16 +165,16 @@ impl Image {
     }
 
     async fn write(&mut self, key: &str, value: Option<&[u8]>) -> Result<(), WriteError> {
-        let node = &self.home.node;
-        if topic(&state(&self.home)).is_none() {
+        let node = &self.protocol.node;
+        if topic(&state(&self.protocol)).is_none() {
             create_internal(node, name(), &CONFIGS).await.map_err(Box::new)?;
         }
-        let topic_id = topic(&state(&self.home)).ok_or(WriteError::NoTopic)?.id;
+        let topic_id = topic(&state(&self.protocol)).ok_or(WriteError::NoTopic)?.id;
 
         let (client, producer) = match &mut self.writer {
             Some(writer) => writer,
             empty => {
-                let client = OwnClient::new(&self.home, CALL_TIMEOUT)?;
+                let client = OwnClient::new(&self.protocol, CALL_TIMEOUT)?;
                 let producer = client.producer(PRODUCER).await?;
                 empty.insert((client, producer))
             }
@@ -183,7 +183,7 @@ impl Image {
 
         let record = RecordRef::new().key(key).timestamp(node.clock().now_ms());
         let record = value.map_or(record, |value| record.value(value));
-        let sent = producer.send(&permit(&self.home)?, &record).ok_or(WriteError::Busy)?;
+        let sent = producer.send(&permit(&self.protocol)?, &record).ok_or(WriteError::Busy)?;
         sent?.await?;
         Ok(())
     }
@@ -191,25 +191,25 @@ impl Image {
 
 impl Parts {
     /// Reads every part that was stored before the call.
-    pub(crate) async fn read(home: &Arc<Home>) -> Result<Self, ImageError> {
-        let Some(topic) = topic(&state(home)).cloned() else { return Ok(Self::default()) };
-        Ok(Self::read_topic(home, &topic).await?)
+    pub(crate) async fn read(protocol: &Arc<ProtocolContext>) -> Result<Self, ImageError> {
+        let Some(topic) = topic(&state(protocol)).cloned() else { return Ok(Self::default()) };
+        Ok(Self::read_topic(protocol, &topic).await?)
     }
 
     pub(crate) fn get(&self, part: Part<'_>) -> Option<Bytes> {
         self.0.get(&part.to_string()).cloned()
     }
 
-    async fn read_topic(home: &Arc<Home>, topic: &Topic) -> Result<Self, ReadError> {
-        let ends = mirrors::ends(&home.node, topic.partitions().map(|(log, _)| log)).await;
+    async fn read_topic(protocol: &Arc<ProtocolContext>, topic: &Topic) -> Result<Self, ReadError> {
+        let ends = mirrors::ends(&protocol.node, topic.partitions().map(|(log, _)| log)).await;
         let end = ends.into_values().next().ok_or(ReadError::NoLeader)?;
         let mut parts = BTreeMap::new();
         if end == Offset::ZERO {
             return Ok(Self(parts));
         }
 
-        let client = OwnClient::new(home, CALL_TIMEOUT)?;
-        let mut reader = client.read_to(&permit(home)?, end).await?;
+        let client = OwnClient::new(protocol, CALL_TIMEOUT)?;
+        let mut reader = client.read_to(&permit(protocol)?, end).await?;
         while let Some(record) = timeout(CALL_TIMEOUT, reader.next()).await.map_err(|_| ReadError::NoAnswer)? {
             let record = record?;
             let key = String::from_utf8_lossy(&record.key.unwrap_or_default()).into_owned();
@@ -236,29 +236,29 @@ impl fmt::Display for Part<'_> {
 }
 
 /// Removes the parts that no promotion will import, while this broker leads the metadata group.
-pub(crate) async fn remove_unused(home: Arc<Home>) {
+pub(crate) async fn remove_unused(protocol: Arc<ProtocolContext>) {
     // The wait cannot fail, because the node holds the sender.
-    drop(home.node.metadata.state().wait_for(|state| topic(state).is_some()).await);
+    drop(protocol.node.metadata.state().wait_for(|state| topic(state).is_some()).await);
     let mut last_used: Option<BTreeSet<String>> = None;
     loop {
         sleep(REMOVAL_INTERVAL).await;
-        let used = used_keys(&state(&home));
-        if !home.node.metadata.leadership().borrow().is_serving {
+        let used = used_keys(&state(&protocol));
+        if !protocol.node.metadata.leadership().borrow().is_serving {
             last_used = None;
         } else if last_used.as_ref() != Some(&used) {
-            let removed = remove_all_unused(&home).await;
+            let removed = remove_all_unused(&protocol).await;
             last_used = removed.inspect_err(|error| tracing::debug!(%error, "failed to clean the image")).ok();
         }
     }
 }
 
 /// Removes the unused parts, and returns the keys that are in use.
-async fn remove_all_unused(home: &Arc<Home>) -> Result<BTreeSet<String>, CleanUpError> {
-    let Parts(parts) = Parts::read(home).await?;
+async fn remove_all_unused(protocol: &Arc<ProtocolContext>) -> Result<BTreeSet<String>, CleanUpError> {
+    let Parts(parts) = Parts::read(protocol).await?;
     // Read the metadata after the parts, so that a part which was just written does not seem unused.
-    home.node.metadata.read_barrier().await?;
-    let used = used_keys(&state(home));
-    let mut image = Image::new(home);
+    protocol.node.metadata.read_barrier().await?;
+    let used = used_keys(&state(protocol));
+    let mut image = Image::new(protocol);
     for key in parts.keys().filter(|key| !used.contains(*key)) {
         image.write(key, None).await?;
     }
@@ -281,11 +281,11 @@ fn name() -> TopicName {
     TopicName::new(IMAGE_TOPIC).expect("the name is valid")
 }
 
-fn state(home: &Home) -> MetadataState {
-    home.node.metadata.state().borrow().clone()
+fn state(protocol: &ProtocolContext) -> MetadataState {
+    protocol.node.metadata.state().borrow().clone()
 }
 
-fn permit<P: Permission<Target = NamedTopic>>(home: &Home) -> Result<Permit<P>, Box<v1::Error>> {
-    let permit = Access::own(&home.node.plane.gate).topic(&TopicSelector::Name(name()), None);
+fn permit<P: Permission<Target = NamedTopic>>(protocol: &ProtocolContext) -> Result<Permit<P>, Box<v1::Error>> {
+    let permit = Access::own(&protocol.node.plane.gate).topic(&TopicSelector::Name(name()), None);
     permit.map_err(|denied| Box::new(denied.into()))
 }

@@ -50,7 +50,7 @@ use std::sync::Arc;
 use tidelog_broker::amqp_topology::AmqpTopology;
 use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
-use tidelog_link::{Home, Running};
+use tidelog_link::{ProtocolContext, Running};
 use tidelog_proto::api::v1::mirrors_server::MirrorsServer;
 use tidelog_raft::peers::Connector;
 use tidelog_raft::tasks::{TaskKind, spawn};
@@ -73,12 +73,16 @@ pub fn start(
         .metrics
         .register_collector(monitor::Gauges { node: Arc::downgrade(node), mirrors: Arc::clone(&progress) });
     let fetched = node.plane.metrics.add("mirror_fetched_bytes", "Bytes of batches that mirrors have fetched");
-    let (home, running) = Home::new(node, queues, connector, routes.clone());
+    let (protocol, running) = ProtocolContext::new(node, queues, connector, routes.clone());
     spawn(
-        TaskKind::Background(&home.scope),
+        TaskKind::Background(&protocol.scope),
         "mirrors",
-        runner::run(Arc::clone(&home), Arc::clone(&progress), Arc::clone(&topology), fetched),
+        runner::run(Arc::clone(&protocol), Arc::clone(&progress), Arc::clone(&topology), fetched),
     );
-    spawn(TaskKind::Background(&home.scope), "unused images of mirrors", image::remove_unused(Arc::clone(&home)));
+    spawn(
+        TaskKind::Background(&protocol.scope),
+        "unused images of mirrors",
+        image::remove_unused(Arc::clone(&protocol)),
+    );
     (running, routes.add_service(MirrorsServer::new(calls::Service { node: Arc::clone(node), progress, topology })))
 }

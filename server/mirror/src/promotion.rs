@@ -88,7 +88,7 @@ async fn finish(run: &Run, copies: &[TopicCopy<'_>]) -> Result<Vec<String>, Prom
         return Ok(Vec::new());
     }
 
-    let parts = Parts::read(&run.home).await?;
+    let parts = Parts::read(&run.protocol).await?;
     let mut problems = Vec::new();
     for (TopicCopy { topic, .. }, ends) in ended {
         let topic_id = topic.id;

@@ -21,7 +21,7 @@ pub(crate) async fn keep(run: &Run) {
         sleep(RETRY).await;
     }
 
-    let mut image = Image::new(&run.home);
+    let mut image = Image::new(&run.protocol);
     let mut stored_at = None;
     loop {
         sleep(ROUND_INTERVAL).await;
@@ -37,7 +37,7 @@ pub(crate) async fn keep(run: &Run) {
 }
 
 async fn load(run: &Run) -> Result<(), ImageError> {
-    let stored = Parts::read(&run.home).await?.get(Part::Report(&run.changes.name));
+    let stored = Parts::read(&run.protocol).await?.get(Part::Report(&run.changes.name));
     let Some(report) = stored.and_then(|bytes| v1::DescribeMirrorResponse::decode(bytes).ok()) else { return Ok(()) };
     let mut survey = run.progress.survey.lock();
     if survey.reported_at.is_none() {

@@ -8,7 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use tidelog_broker::amqp_topology::AmqpTopology;
 use tidelog_broker::mirrors::Changes;
 use tidelog_broker::replicas::Node;
-use tidelog_link::Home;
+use tidelog_link::ProtocolContext;
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::Name;
@@ -40,7 +40,7 @@ pub(crate) struct Run {
     /// The earliest time of the next fetch that keeps to `rate_bytes`. All links of the mirror on this broker share it.
     pub(crate) paced_until: Mutex<Instant>,
     /// A stopping broker waits until nothing holds this. It is the last field, so that it is dropped after the node.
-    pub(crate) home: Arc<Home>,
+    pub(crate) protocol: Arc<ProtocolContext>,
 }
 
 /// A topic of a mirror.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tidelog_broker::amqp_topology::AmqpTopology;
 use tidelog_broker::mirrors::Changes;
-use tidelog_link::Home;
+use tidelog_link::ProtocolContext;
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::Mirror;
 use tidelog_raft::tasks::{AbortOnDrop, TaskKind, spawn};
@@ -20,12 +20,12 @@ use crate::selection::Selection;
 use crate::{copier, groups, promotion, survey};
 
 pub(crate) async fn run(
-    home: Arc<Home>,
+    protocol: Arc<ProtocolContext>,
     all: Arc<AllProgress>,
     topology: Arc<dyn AmqpTopology>,
     fetched_bytes: Counter,
 ) {
-    let node = &home.node;
+    let node = &protocol.node;
     node.joined().await;
     let mut metadata = node.metadata.state();
     let mut running = BTreeMap::<Name, (Mirror, Vec<AbortOnDrop>)>::new();
@@ -36,7 +36,7 @@ pub(crate) async fn run(
         for (name, mirror) in mirrors.all() {
             running
                 .entry(name.clone())
-                .or_insert_with(|| (mirror.clone(), start(&home, &all, &topology, name, mirror, &fetched_bytes)));
+                .or_insert_with(|| (mirror.clone(), start(&protocol, &all, &topology, name, mirror, &fetched_bytes)));
         }
         if metadata.changed().await.is_err() {
             return;
@@ -46,14 +46,14 @@ pub(crate) async fn run(
 
 /// Starts the tasks of a mirror. Dropping the result aborts them.
 fn start(
-    home: &Arc<Home>,
+    protocol: &Arc<ProtocolContext>,
     all: &AllProgress,
     topology: &Arc<dyn AmqpTopology>,
     name: &Name,
     mirror: &Mirror,
     fetched_bytes: &Counter,
 ) -> Vec<AbortOnDrop> {
-    let node = &home.node;
+    let node = &protocol.node;
     let mut tasks = Vec::new();
     let progress = Arc::clone(all.0.lock().entry(name.clone()).or_default());
     *progress.survey.lock() = Round::default();
@@ -75,7 +75,7 @@ fn start(
         fetched_bytes: fetched_bytes.clone(),
         layout_is_outdated: Notify::new(),
         paced_until: Mutex::new(Instant::now()),
-        home: Arc::clone(home),
+        protocol: Arc::clone(protocol),
     });
 
     let owned = TaskKind::Owned(node.supervisor());

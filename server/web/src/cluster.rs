@@ -22,7 +22,7 @@ use tidelog_broker::data_plane::ended;
 use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
 use tidelog_client::{BrokerId, Consumer, PartitionId, TopicName};
-use tidelog_link::{Home, OwnClient};
+use tidelog_link::{OwnClient, ProtocolContext};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1::{self, admin_client};
 use tidelog_proto::group::GroupId;
@@ -47,7 +47,7 @@ const ENCODED_FACTOR: u64 = 4;
 const BUFFER_BYTES: u32 = 512 * 1024;
 
 pub(crate) struct Cluster {
-    pub(crate) home: Arc<Home>,
+    pub(crate) protocol: Arc<ProtocolContext>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) metadata: watch::Receiver<MetadataState>,
     client: OwnClient,
@@ -66,16 +66,16 @@ pub(crate) struct Cluster {
 pub(crate) struct Retries(Instant);
 
 impl Cluster {
-    pub(crate) fn start(home: Arc<Home>, metrics: Arc<Metrics>) -> Result<Self> {
-        let client = OwnClient::new(&home, PATIENCE)?;
-        home.watch_brokers();
-        let metadata = home.node.metadata.state();
-        let encoded_bytes_max = ENCODED_FACTOR * u64::from(home.node.config.in_flight_bytes_max);
+    pub(crate) fn start(protocol: Arc<ProtocolContext>, metrics: Arc<Metrics>) -> Result<Self> {
+        let client = OwnClient::new(&protocol, PATIENCE)?;
+        protocol.watch_brokers();
+        let metadata = protocol.node.metadata.state();
+        let encoded_bytes_max = ENCODED_FACTOR * u64::from(protocol.node.config.in_flight_bytes_max);
         Ok(Self {
             encoded: encoded::EncodedRecords::new(metrics.unsent_record_bytes.clone(), encoded_bytes_max),
-            once: once::OnceSender::new(&home),
-            keys: key_index::KeyIndex::new(Arc::clone(&home)),
-            home,
+            once: once::OnceSender::new(&protocol),
+            keys: key_index::KeyIndex::new(Arc::clone(&protocol)),
+            protocol,
             metrics,
             metadata,
             client,
@@ -87,11 +87,11 @@ impl Cluster {
     }
 
     pub(crate) fn node(&self) -> &Node {
-        &self.home.node
+        &self.protocol.node
     }
 
     pub(crate) fn queue_tasks(&self) -> &QueueTasks {
-        &self.home.queues
+        &self.protocol.queues
     }
 
     pub(crate) fn id(&self) -> String {
@@ -100,7 +100,7 @@ impl Cluster {
 
     /// Waits until the broker begins to stop.
     pub(crate) async fn stopping(&self) {
-        ended(&mut self.home.stopping.subscribe()).await;
+        ended(&mut self.protocol.stopping.subscribe()).await;
     }
 
     pub(crate) fn check_version(&self, feature: &str) -> Result<()> {
@@ -169,14 +169,14 @@ impl Cluster {
     pub(crate) fn leader(&self, topic: &Topic, partition: u32) -> Result<BrokerId> {
         let identity = LogIdentity { topic_id: topic.id, partition: PartitionId::new(partition) };
         let leader = self.node().leadership(identity).and_then(|it| it.leader);
-        leader.filter(|id| !self.home.down.borrow().contains(id)).ok_or_else(|| no_leader(topic, partition))
+        leader.filter(|id| !self.protocol.down.borrow().contains(id)).ok_or_else(|| no_leader(topic, partition))
     }
 
     /// Checks that this broker hears from the leader of each partition. If it leads one itself, it must hear from a
     /// majority of the voters: an idle leader that is cut off does not notice its successor.
     pub(crate) fn reaches(&self, topic: &Topic) -> bool {
         let current = self.metadata.borrow().topic(topic.id).cloned();
-        let down = self.home.down.borrow().clone();
+        let down = self.protocol.down.borrow().clone();
         partitions(current.as_deref().unwrap_or(topic)).all(|number| {
             let identity = LogIdentity { topic_id: topic.id, partition: PartitionId::new(number) };
             let has_majority = || down.is_empty() || self.node().keeps_majority(identity, |id| down.contains(&id));

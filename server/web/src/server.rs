@@ -21,7 +21,7 @@ use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::connections::{Attempts, ByteStream, Caller, Head, Listener};
 use tidelog_broker::queues::QueueTasks;
 use tidelog_broker::replicas::Node;
-use tidelog_link::{Home, Running};
+use tidelog_link::{ProtocolContext, Running};
 use tidelog_port::http_api::HttpApi;
 use tidelog_raft::peers::Connector;
 use tidelog_raft::tasks::{TaskKind, spawn};
@@ -46,7 +46,7 @@ const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 pub type Signpost = Box<dyn Fn(&HeaderMap) -> String + Send + Sync>;
 
 struct Server {
-    home: Arc<Home>,
+    protocol: Arc<ProtocolContext>,
     metrics: Arc<Metrics>,
     signpost: Signpost,
     api: OnceLock<Result<Api>>,
@@ -67,10 +67,10 @@ pub fn start(
     services: Routes,
     signpost: Signpost,
 ) -> (Running, Option<HttpApi>) {
-    let (home, running) = Home::new(node, queues, connector, services);
+    let (protocol, running) = ProtocolContext::new(node, queues, connector, services);
     let metrics = Metrics::registered(&node.plane.metrics).into();
     let server = Arc::new(Server {
-        home: Arc::clone(&home),
+        protocol: Arc::clone(&protocol),
         metrics,
         signpost,
         api: OnceLock::new(),
@@ -84,10 +84,10 @@ pub fn start(
         node.plane.listeners.register(Arc::new(HttpListener(weak.clone())));
         HttpApi(Arc::new(move |request| http2::serve(&weak, &gate, request)))
     });
-    spawn(TaskKind::Background(&home.scope), "HTTP API", async move {
+    spawn(TaskKind::Background(&protocol.scope), "HTTP API", async move {
         // A broker without clients of its own still removes the presence of lost brokers.
-        server.home.node.joined().await;
-        presence::created(&server.home.node).await;
+        server.protocol.node.joined().await;
+        presence::created(&server.protocol.node).await;
         drop(server.started());
         std::future::pending::<()>().await;
     });
@@ -97,7 +97,7 @@ pub fn start(
 impl Server {
     async fn respond(&self, origin: &Origin, request: Request<Body>) -> Reply {
         let (head, body) = request.into_parts();
-        let gate = &self.home.node.plane.gate;
+        let gate = &self.protocol.node.plane.gate;
         let forwarded = proxies::forwarded(&gate.config, origin, &head.headers);
         let origin = forwarded.as_deref().unwrap_or(origin);
         let mut body = RequestBody::new(body);
@@ -126,18 +126,18 @@ impl Server {
     }
 
     fn api(&self) -> Result<&Api> {
-        if *self.home.stopping.borrow() {
+        if *self.protocol.stopping.borrow() {
             return Err(Failure::stopping());
         }
         // With old metadata, the broker would report topics as missing.
-        if !self.home.node.plane.gate.is_current() {
+        if !self.protocol.node.plane.gate.is_current() {
             return Err(unavailable(UNREGISTERED).at(&"the broker is not ready"));
         }
         self.started()
     }
 
     fn started(&self) -> Result<&Api> {
-        let start = || Ok(Api::start(Cluster::start(Arc::clone(&self.home), Arc::clone(&self.metrics))?.into()));
+        let start = || Ok(Api::start(Cluster::start(Arc::clone(&self.protocol), Arc::clone(&self.metrics))?.into()));
         self.api.get_or_init(start).as_ref().map_err(Failure::clone)
     }
 
@@ -160,7 +160,7 @@ impl Server {
     /// Logs a refused page for the operator, because a browser hides the answer from the page.
     fn note_refused_page(&self, origin: &Origin, failure: &Failure) {
         let reason = failure.logged_message();
-        self.home.node.plane.gate.record_login(Kind::Unauthenticated, None, origin.address, "http.origin", reason);
+        self.protocol.node.plane.gate.record_login(Kind::Unauthenticated, None, origin.address, "http.origin", reason);
         if let Some(requests) = self.refused_pages.count() {
             tracing::warn!(client = %origin.address, requests, reason, "request of a page refused");
         }
@@ -187,7 +187,7 @@ impl Listener for HttpListener {
     fn accept(&self, stream: Box<dyn ByteStream>, caller: Caller) -> BoxFuture<'_, ()> {
         if let Some(server) = self.0.upgrade() {
             spawn(
-                TaskKind::Client(&server.home.scope),
+                TaskKind::Client(&server.protocol.scope),
                 "HTTP connection",
                 http1::serve(Arc::clone(&server), stream, caller.origin),
             );

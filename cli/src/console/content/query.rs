@@ -34,7 +34,7 @@ pub(crate) enum Query {
 
 /// Decodes records and keeps those that match a query.
 #[derive(Debug)]
-pub(crate) struct Sieve<'a> {
+pub(crate) struct RecordFilter<'a> {
     query: &'a Query,
     codec: &'a Codec<'a>,
     text: TextSearch,
@@ -106,7 +106,7 @@ impl Query {
     }
 }
 
-impl<'a> Sieve<'a> {
+impl<'a> RecordFilter<'a> {
     pub(crate) fn new(query: &'a Query, codec: &'a Codec<'a>) -> Self {
         Self {
             query,
@@ -119,9 +119,9 @@ impl<'a> Sieve<'a> {
 
     /// Creates a search for the pages of queues, which show only the cause and the reason of a dead letter's headers.
     pub(crate) fn for_queue(query: &'a Query, codec: &'a Codec<'a>) -> Self {
-        let mut sieve = Self::new(query, codec);
-        sieve.text.skips_bookkeeping = true;
-        sieve
+        let mut record_filter = Self::new(query, codec);
+        record_filter.text.skips_bookkeeping = true;
+        record_filter
     }
 
     /// Returns the decoded record if it matches. If that cannot be decided, counts it in `skipped`. Fails if the filter

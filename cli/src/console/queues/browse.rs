@@ -8,7 +8,7 @@ use tidelog_client::{Queue, QueueRecord, RecordPages, RecordSelection, RecordSta
 use tokio::time::{Instant, timeout_at};
 
 use crate::console::components::form::Field;
-use crate::console::content::{Codec, Query, Readable, Sieve, Skipped};
+use crate::console::content::{Codec, Query, Readable, RecordFilter, Skipped};
 use crate::console::request::{FieldError, Parameters, encoded, field};
 use crate::records::clock::clock;
 
@@ -56,26 +56,26 @@ impl Found {
         if let Some((partition, offset)) = start(parameters) {
             pages = pages.resume_at(partition, offset);
         }
-        Self::read(pages, Sieve::for_queue(&query, codec), PAGE_RECORDS).await
+        Self::read(pages, RecordFilter::for_queue(&query, codec), PAGE_RECORDS).await
     }
 
     /// Reads up to `records_max` matches.
     pub(super) async fn read(
         mut pages: RecordPages,
-        mut sieve: Sieve<'_>,
+        mut record_filter: RecordFilter<'_>,
         records_max: u32,
     ) -> Result<Self, FieldError> {
         let deadline = Instant::now() + SEARCH_TIME;
         let mut found = Self::default();
         let mut bytes = 0;
         'pages: while let Ok(page) = timeout_at(deadline, pages.next()).await {
-            let Some(page) = page? else { return Ok(Self { next: None, skipped: sieve.skipped, ..found }) };
+            let Some(page) = page? else { return Ok(Self { next: None, skipped: record_filter.skipped, ..found }) };
             for QueueRecord { record, status } in page {
                 let partition = record.partition.get();
                 let offset = record.offset.get();
-                if let Some(readable) = sieve.pass(record).await? {
+                if let Some(readable) = record_filter.pass(record).await? {
                     if found.records.len() >= records_max as usize || bytes >= PAGE_BYTES {
-                        return Ok(Self { next: Some((partition, offset)), skipped: sieve.skipped, ..found });
+                        return Ok(Self { next: Some((partition, offset)), skipped: record_filter.skipped, ..found });
                     }
                     bytes += size(&readable);
                     found.records.push(Listed { readable: detached(readable), status });
@@ -86,7 +86,7 @@ impl Found {
                 }
             }
         }
-        Ok(Self { is_timed_out: true, skipped: sieve.skipped, ..found })
+        Ok(Self { is_timed_out: true, skipped: record_filter.skipped, ..found })
     }
 
     pub(super) const fn is_complete(&self) -> bool {

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use tidelog_client::{DeadLetters, Filter, Offset, Position, RecordSelection};
 
-use crate::console::content::{Codec, Query, Sieve, Skipped};
+use crate::console::content::{Codec, Query, RecordFilter, Skipped};
 use crate::console::request::FieldError;
 use crate::records::selector::stored_view;
 
@@ -49,9 +49,9 @@ impl Matching {
         let partitions = (0..).zip(&ends).map(|(partition, end)| selection(partition, 0..*end, exact)).collect();
         let mut matching = Self { selections: partitions, ends, ..Self::default() };
         if exact.is_none() && !matches!(query, Query::All) {
-            let mut sieve = Sieve::for_queue(query, codec);
-            matching.narrow(letters, &mut sieve, query.approximation().as_ref()).await?;
-            matching.skipped = sieve.skipped;
+            let mut record_filter = RecordFilter::for_queue(query, codec);
+            matching.narrow(letters, &mut record_filter, query.approximation().as_ref()).await?;
+            matching.skipped = record_filter.skipped;
         }
         // Otherwise a change would include letters that its dry run could not read.
         codec.outage().map_or(Ok(matching), |outage| Err(FieldError::form(outage)))
@@ -60,7 +60,7 @@ impl Matching {
     async fn narrow(
         &mut self,
         letters: &DeadLetters,
-        sieve: &mut Sieve<'_>,
+        record_filter: &mut RecordFilter<'_>,
         filter: Option<&Filter>,
     ) -> Result<(), FieldError> {
         let mut runs: Vec<Run> = Vec::new();
@@ -72,7 +72,7 @@ impl Matching {
                 for listed in page {
                     let offset = listed.record.offset.get();
                     let filtered = filter.map(|filter| filter.matches_view(&stored_view(&listed.record)));
-                    let is_match = sieve.pass(listed.record).await?.is_some();
+                    let is_match = record_filter.pass(listed.record).await?.is_some();
                     if is_match && (match_count == CHANGES_MAX || runs.len() == RUNS_MAX) {
                         self.ends.truncate(partition as usize);
                         self.ends.push(offset);

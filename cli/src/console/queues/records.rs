@@ -10,7 +10,7 @@ use crate::console::components::form::{Field, Form, Refusal};
 use crate::console::components::number::number;
 use crate::console::components::table::{Column, numbers, stacked, text};
 use crate::console::components::time::{moment_seconds, span, zone};
-use crate::console::content::{Codec, Query, Shape, Sieve, key_line, unfolding};
+use crate::console::content::{Codec, Query, RecordFilter, Shape, key_line, unfolding};
 use crate::console::request::{FieldError, Parameters, optional};
 use crate::console::view::View;
 use crate::views::queues::{Summary, config};
@@ -96,7 +96,7 @@ async fn sample(queue: &Queue, codec: &Codec<'_>, states: Vec<RecordState>, is_n
     }
     let selection = RecordSelection { states, ..RecordSelection::default() };
     let pages = queue.records(selection).page_size(SAMPLE_RECORDS + 1);
-    Found::read(pages, Sieve::for_queue(&Query::All, codec), SAMPLE_RECORDS).await.unwrap_or_default()
+    Found::read(pages, RecordFilter::for_queue(&Query::All, codec), SAMPLE_RECORDS).await.unwrap_or_default()
 }
 
 fn top_hint(order: &str, sample: &Found) -> Markup {

@@ -8,7 +8,7 @@ use tidelog_client::{Client, DecodeLimits, IsolationLevel, Offset, OutOfRange, P
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::found::Places;
-use crate::console::content::{Codec, Query, Readable, Schemas, Sieve, Skipped};
+use crate::console::content::{Codec, Query, Readable, RecordFilter, Schemas, Skipped};
 use crate::console::request::FieldError;
 use crate::views::error::RequestError;
 use crate::views::offsets::{OffsetRange, Place};
@@ -162,12 +162,12 @@ impl<'a> Reader<'a> {
         }
         let mut consumer = builder.build().await.map_err(FieldError::form)?;
         let (mut pass, mut is_ended, mut stopped) = (Pass::default(), false, Vec::new());
-        let mut sieve = Sieve::new(query, &self.codec);
+        let mut record_filter = RecordFilter::new(query, &self.codec);
         loop {
             match timeout_at(deadline, consumer.next()).await {
                 Ok(Some(Ok(record))) => {
                     // The position is past this record, so the deadline must not interrupt its decoding.
-                    if sieve.pass(record).await?.is_some_and(|readable| !take(readable)) {
+                    if record_filter.pass(record).await?.is_some_and(|readable| !take(readable)) {
                         break;
                     }
                     if Instant::now() >= deadline {
@@ -202,6 +202,6 @@ impl<'a> Reader<'a> {
             pass.reached.insert(*partition, if is_whole { *end } else { position.clamp(*from, *end) });
         }
         drop(consumer.close().await);
-        Ok(Pass { skipped: sieve.skipped, ..pass })
+        Ok(Pass { skipped: record_filter.skipped, ..pass })
     }
 }

@@ -129,7 +129,7 @@ impl Channel {
         let mut orphaned = None;
         while self.hub.unbound.awaits_bindings(&self.session.virtual_host) {
             self.hub.unbound.report_waiting(&self.session.virtual_host);
-            let mut end = self.hub.cluster.home().stopping.borrow().then_some("the broker stops");
+            let mut end = self.hub.cluster.protocol().stopping.borrow().then_some("the broker stops");
             if self.session.is_closing() {
                 // A publisher without confirms would not publish again, so its messages keep waiting after the
                 // connection has ended. They are charged to the memory, because the limit of connections no longer

@@ -150,7 +150,7 @@ impl Reader {
         let ((commands, inputs), running) = (mpsc::unbounded_channel(), self.tasks.0.clone());
         let channel = Channel::new(number, Arc::clone(&self.hub), Arc::clone(&self.session));
         let session = Arc::clone(&self.session);
-        spawn(TaskKind::Client(&self.hub.cluster.home().scope), "AMQP channel", async move {
+        spawn(TaskKind::Client(&self.hub.cluster.protocol().scope), "AMQP channel", async move {
             if AssertUnwindSafe(channel.run(inputs)).catch_unwind().await.is_err() {
                 session.fail(fault!(Unavailable, "channel {number} has failed; the broker's log has the cause"));
             }

@@ -9,7 +9,7 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::queues::holds;
 use tidelog_broker::removal::Removal;
 use tidelog_broker::replicas::Node;
-use tidelog_link::{Home, Needs, OwnClient, OwnRequest, ProducerSettings, WhenFull};
+use tidelog_link::{Needs, OwnClient, OwnRequest, ProducerSettings, ProtocolContext, WhenFull};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::api::grpc::Method;
@@ -45,20 +45,25 @@ pub(super) const RETRY: Duration = Duration::from_millis(10);
 
 /// Reads the metadata, and calls the leaders of partitions.
 pub(crate) struct Cluster {
-    home: Arc<Home>,
+    protocol: Arc<ProtocolContext>,
     metadata: watch::Receiver<MetadataState>,
     client: OwnClient,
     own_access: Access,
 }
 
 impl Cluster {
-    pub(super) fn new(home: Arc<Home>) -> Result<Self> {
-        let client = OwnClient::new(&home, REQUEST_TIMEOUT)?;
-        Ok(Self { metadata: home.node.metadata.state(), own_access: Access::own(&home.node.plane.gate), client, home })
+    pub(super) fn new(protocol: Arc<ProtocolContext>) -> Result<Self> {
+        let client = OwnClient::new(&protocol, REQUEST_TIMEOUT)?;
+        Ok(Self {
+            metadata: protocol.node.metadata.state(),
+            own_access: Access::own(&protocol.node.plane.gate),
+            client,
+            protocol,
+        })
     }
 
-    pub(crate) const fn home(&self) -> &Arc<Home> {
-        &self.home
+    pub(crate) const fn protocol(&self) -> &Arc<ProtocolContext> {
+        &self.protocol
     }
 
     pub(super) const fn client(&self) -> &OwnClient {
@@ -71,7 +76,7 @@ impl Cluster {
     }
 
     pub(crate) fn node(&self) -> &Node {
-        &self.home.node
+        &self.protocol.node
     }
 
     pub(crate) fn me(&self) -> BrokerId {

@@ -389,7 +389,7 @@ impl QueueStorage {
 
     /// Lets retention find the topics that were created for queues.
     pub(super) fn offer_history(self: &Arc<Self>) {
-        self.cluster.home().queues.spare_history.get_or_init(|| Box::new(OwnTopics(Arc::downgrade(self))));
+        self.cluster.protocol().queues.spare_history.get_or_init(|| Box::new(OwnTopics(Arc::downgrade(self))));
     }
 
     /// Returns the topics that a declaration has created so far. Another client may have taken a name first, which the

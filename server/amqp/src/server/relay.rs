@@ -25,7 +25,7 @@ impl Amqp for RelayService {
         }
         tokio::select! {
             read = hub.log.read_to(request.topology_end) => read.map_err(|fault| Status::unavailable(fault.text))?,
-            () = hub.cluster.home().scope.until_stopping() => {}
+            () = hub.cluster.protocol().scope.until_stopping() => {}
         }
         Ok(Response::new(RelayResponse::default()))
     }

@@ -206,8 +206,8 @@ async fn ask_queues(
     let config = config.clone();
     let is_disk_low = disks::is_low_for_majority(node, group.identity()) && !offloads(node, group.identity());
     let needs_store = offloads(node, group.identity()) || log.log_start_offset() < log.local.log_start_offset();
-    let is_unreadable = needs_store && node.standstills.is_store_unreadable(Instant::now());
-    let outages = if needs_store { node.standstills.of_store(is_unreadable, Instant::now()) } else { Vec::new() };
+    let is_unreadable = needs_store && node.outage_history.is_store_unreadable(Instant::now());
+    let outages = if needs_store { node.outage_history.of_store(is_unreadable, Instant::now()) } else { Vec::new() };
     let ms_at = |instant: Instant| now.now_ms().saturating_sub(millis(instant.elapsed()));
     let readable = now.without(outages.iter().map(|outage| ms_at(outage.start)..ms_at(outage.end)));
     let retention = by_the_clock(&config, &now);

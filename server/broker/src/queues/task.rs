@@ -488,7 +488,7 @@ impl QueueTask {
     /// keeps naming that leader.
     fn note_leader(&mut self, number: PartitionId, leadership: Leadership) {
         if let Some((leader, since)) = self.succession.take_leader(number) {
-            for period in self.node.standstills.of(leader, since) {
+            for period in self.node.outage_history.of(leader, since) {
                 self.succession.note_outage(number, period);
             }
         }
@@ -569,7 +569,7 @@ impl QueueTask {
     /// that other brokers report, because the previous leader may have been the only broker to notice them.
     fn allow_for_store(&self, open: &OpenPartition, state: &QueueState, dispatcher: &mut Dispatcher) {
         if first_unsettled(state).max(open.group.log_start_offset()) < open.hosted.local_start_offset() {
-            let standstills = &self.node.standstills;
+            let standstills = &self.node.outage_history;
             for outage in [standstills.of_store(false, Instant::now()), standstills.of_other_stores()].concat() {
                 dispatcher.note_outage(outage);
             }
@@ -719,12 +719,12 @@ impl QueueTask {
         if let ReadFailure::Cold(cause) = error
             && (cause.is_damage() || matches!(cause, ColdError::Store(_) | ColdError::Silent))
         {
-            self.node.standstills.note_failed_read(cause.clone(), Instant::now());
+            self.node.outage_history.note_failed_read(cause.clone(), Instant::now());
         }
         if may_pass && let Some(led) = self.led.get_mut(&number) {
             led.dispatcher.note_outage(started..Instant::now() + RETRY);
             // The previous leader may have waited for the store too.
-            for outage in self.node.standstills.of_store(true, Instant::now()) {
+            for outage in self.node.outage_history.of_store(true, Instant::now()) {
                 led.dispatcher.note_outage(outage);
             }
         }
@@ -861,8 +861,8 @@ impl QueueTask {
             led.dispatcher.note_cluster_time(running.clone(), led.group.reader().last_append_time_ms());
         }
 
-        self.node.standstills.note_running(now.instant);
-        for period in self.node.standstills.own(self.standstills_seen) {
+        self.node.outage_history.note_running(now.instant);
+        for period in self.node.outage_history.own(self.standstills_seen) {
             self.standstills_seen = period.end;
             self.led.values_mut().for_each(|led| led.dispatcher.note_outage(period.clone()));
             self.succession.note_broker_outage(&period);
@@ -873,7 +873,9 @@ impl QueueTask {
     /// Counts the new periods in which a partition had no majority as lost time. An isolated leader notices them in no
     /// other way, unless it has members.
     fn note_outages(&mut self) {
-        let Some(until) = self.node.standstills.last_down().filter(|until| *until > self.outages_seen) else { return };
+        let Some(until) = self.node.outage_history.last_down().filter(|until| *until > self.outages_seen) else {
+            return;
+        };
         let since = std::mem::replace(&mut self.outages_seen, until);
 
         let metadata = self.metadata.borrow().clone();
@@ -884,7 +886,7 @@ impl QueueTask {
                 Some(led) => led.group.voters().iter().map(|voter| voter.broker()).collect(),
                 None => partition.replicas.iter().map(|replica| replica.broker()).collect(),
             };
-            for period in self.node.standstills.without_majority(&brokers, since) {
+            for period in self.node.outage_history.without_majority(&brokers, since) {
                 match self.led.get_mut(&identity.partition) {
                     Some(led) => led.dispatcher.note_outage(period),
                     None => self.succession.note_outage(identity.partition, period),

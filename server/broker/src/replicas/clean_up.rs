@@ -55,12 +55,12 @@ async fn regularly<F: Future<Output = ()>>(node: &Node, work: impl Fn() -> F) {
 }
 
 /// The rule and the time by which a replica deletes records. A majority of the brokers stands behind both.
-struct Mandate {
+struct RetentionDecision {
     settings: Arc<TopicSettings>,
     now: RunningTime,
 }
 
-impl Mandate {
+impl RetentionDecision {
     /// Returns `None` if the replica must keep its records: something is unconfirmed, or its log has outdated configs.
     fn of(node: &Node, partition: &OpenPartition) -> Option<Self> {
         let now = node.clock().running()?;
@@ -108,8 +108,8 @@ async fn visit_all<F: Future<Output = ()>>(node: &Node, what: &str, visit: impl 
 
 async fn retain(node: &Node, partition: Arc<OpenPartition>) {
     let engine = LogConfig::default();
-    let (config, now) = match Mandate::of(node, &partition) {
-        Some(mandate) => (mandate.settings.log_config(&engine), Some(mandate.now)),
+    let (config, now) = match RetentionDecision::of(node, &partition) {
+        Some(decision) => (decision.settings.log_config(&engine), Some(decision.now)),
         // This still frees the segments below a log start that is committed already.
         None => (LogConfig { retention_ms: None, retention_bytes: None, ..engine }, None),
     };
@@ -146,7 +146,7 @@ async fn compact(node: &Node) {
     let open: Vec<_> = node.partitions().values().map(Arc::downgrade).collect();
     for (number, partition) in open.into_iter().enumerate() {
         if let Some(partition) = partition.upgrade().filter(|open| open.group.reader().may_need_compaction())
-            && let Some(Mandate { settings, now }) = Mandate::of(node, &partition)
+            && let Some(RetentionDecision { settings, now }) = RetentionDecision::of(node, &partition)
         {
             compact_one(node, &partition, &settings, &now).await;
         }

@@ -74,12 +74,12 @@ fn compare(node: &Node) {
     let metadata = node.metadata.state().borrow().clone();
     let now = Instant::now();
     let down = metadata.brokers().map(|(id, _)| id).filter(|id| node.peers().is_unreachable(*id));
-    node.standstills.note_running(now);
-    node.peers().set_store_down(node.standstills.is_store_unreadable(now));
+    node.outage_history.note_running(now);
+    node.peers().set_store_down(node.outage_history.is_store_unreadable(now));
     if node.peers().is_any_store_down() {
-        node.standstills.note_other_store_down(now);
+        node.outage_history.note_other_store_down(now);
     }
-    node.standstills.note_down(down.collect::<Vec<_>>(), now);
+    node.outage_history.note_down(down.collect::<Vec<_>>(), now);
     if *node.joined.borrow() {
         node.peers().compare_clocks(&metadata);
     } else {

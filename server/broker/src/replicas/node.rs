@@ -22,10 +22,10 @@ use super::feature::Feature;
 use super::missing_replicas::GrowingTopics;
 use super::old_replicas::OldReplicas;
 use super::open_partition::OpenPartition;
+use super::outage_history::OutageHistory;
 use super::queue_index::QueueIndex;
-use super::reach::Reach;
+use super::reach::UnreachableBrokers;
 use super::routing::{self, Routing};
-use super::standstills::Standstills;
 use super::status::Statuses;
 use super::unopened::Unopened;
 use crate::access::Access;
@@ -73,7 +73,7 @@ pub struct Node {
     pub(super) statuses: Statuses,
     pub(super) unopened: Unopened,
     pub(crate) queue_index: QueueIndex,
-    pub(crate) standstills: Standstills,
+    pub(crate) outage_history: OutageHistory,
     /// Held while the disk is checked.
     pub(super) disk_check_turn: Arc<tokio::sync::Mutex<()>>,
     /// The reconciling task has finished opening and closing replicas up to this metadata version.
@@ -91,7 +91,7 @@ pub struct Node {
     /// The topics that still need more replicas. Updated by calls that create topics and partitions, and by the task
     /// that adds replicas.
     pub growing_topics: Mutex<GrowingTopics>,
-    pub(super) reach: watch::Sender<Reach>,
+    pub(super) reach: watch::Sender<UnreachableBrokers>,
     pub(super) old_replicas: Mutex<OldReplicas>,
     pub alerts: Mutex<AlertBook>,
     pub alert_checks: OnDemand,
@@ -146,7 +146,7 @@ impl Node {
             queue_index: QueueIndex::default(),
             followed_rules: OnceLock::new(),
             queue_manager: OnceLock::new(),
-            standstills: Standstills::default(),
+            outage_history: OutageHistory::default(),
             disk_check_turn: Arc::default(),
             reconciled: watch::Sender::new(RaftIndex::ZERO),
             lacks_descriptors: AtomicBool::new(false),

@@ -18,7 +18,7 @@ const CHECKS: u32 = 5;
 
 /// The brokers that this one has lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct UnreachableBrokers {
     lost: Vec<BrokerId>,
     /// Whether the remaining voters of the metadata are no majority.
     pub is_cut_off: bool,
@@ -26,14 +26,14 @@ pub struct Reach {
 
 impl Node {
     /// Returns what this broker reaches, and its changes.
-    pub fn reach(&self) -> &watch::Sender<Reach> {
+    pub fn reach(&self) -> &watch::Sender<UnreachableBrokers> {
         &self.reach
     }
 
     /// Checks whether lost brokers keep this one from writing to a partition, so that another one may do better. An
     /// idle leader that is cut off does not notice its successor, so it must reach a majority of the voters.
     pub fn is_out_of_reach(&self, partition: LogIdentity) -> bool {
-        let Reach { lost, is_cut_off } = self.reach().borrow().clone();
+        let UnreachableBrokers { lost, is_cut_off } = self.reach().borrow().clone();
         if lost.is_empty() {
             return false;
         }
@@ -70,7 +70,7 @@ pub async fn run(node: Arc<Node>, report: Box<dyn Fn(bool) + Send>) {
         let lost: Vec<_> = checks_down.iter().filter(|(_, count)| **count >= CHECKS).map(|(id, _)| *id).collect();
         let voters = node.metadata.voters();
         let is_cut_off = !lost.is_empty() && 2 * lost.iter().filter(|id| voters.contains(id)).count() >= voters.len();
-        let reach = Reach { lost, is_cut_off };
+        let reach = UnreachableBrokers { lost, is_cut_off };
         if *node.reach().borrow() != reach && node.reach().send_replace(reach).is_cut_off != is_cut_off {
             if is_cut_off {
                 tracing::warn!("broker not ready: no majority of the cluster reachable");

@@ -91,7 +91,7 @@ pub(crate) fn describe(node: &Node, open: &OpenPartition) -> Option<v1::TierDesc
 
 /// Returns at most one finding for each rule. `name` names a partition as `TOPIC/PARTITION`.
 pub fn findings(node: &Node, name: &dyn Fn(LogIdentity) -> String) -> Vec<Finding> {
-    let read = node.standstills.failing_read(Instant::now()).filter(|error| !error.is_damage());
+    let read = node.outage_history.failing_read(Instant::now()).filter(|error| !error.is_damage());
     let store = store_fault(node).or_else(|| read.map(|error| format!("a queue cannot read its backlog: {error}")));
     let purge =
         node.plane.cold.faults.purge.lock().as_ref().map(|error| format!("objects of deleted topics stay: {error}"));

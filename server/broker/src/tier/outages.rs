@@ -34,7 +34,7 @@ pub(crate) async fn load(node: &Node) {
     for period in times.as_chunks::<2>().0 {
         let [start_ms, end_ms] = period.map(i64::from_le_bytes);
         if let (Some(start), Some(end)) = (instant(start_ms), instant(end_ms)) {
-            node.standstills.inherit_store(start..end, end_ms == OPEN_END_MS);
+            node.outage_history.inherit_store(start..end, end_ms == OPEN_END_MS);
         }
     }
 }
@@ -42,11 +42,11 @@ pub(crate) async fn load(node: &Node) {
 /// Notes the result of a check, and saves the start or the end of an outage.
 pub(super) async fn note(node: &Node, is_down: bool) {
     let now = Instant::now();
-    let is_down = is_down || node.standstills.failing_read(now).is_some();
+    let is_down = is_down || node.outage_history.failing_read(now).is_some();
     // Without objects, no record waits for the store.
     let is_down = is_down && node.metadata.state().borrow().tier().store_id.is_some();
-    let was_down = node.standstills.is_store_down();
-    node.standstills.note_store(is_down, now);
+    let was_down = node.outage_history.is_store_down();
+    node.outage_history.note_store(is_down, now);
     if is_down == was_down {
         return;
     }
@@ -54,7 +54,7 @@ pub(super) async fn note(node: &Node, is_down: bool) {
     let now_ms = node.plane.now_ms();
     let ms = |instant: Instant| now_ms.saturating_sub(i64::try_from((now - instant).as_millis()).unwrap_or(0));
     let mut payload = Vec::new();
-    for period in node.standstills.of_store(false, now).into_iter().filter(|period| !period.is_empty()) {
+    for period in node.outage_history.of_store(false, now).into_iter().filter(|period| !period.is_empty()) {
         payload.put_i64_le(ms(period.start));
         payload.put_i64_le(if is_down && period.end == now { OPEN_END_MS } else { ms(period.end) });
     }

@@ -34,7 +34,7 @@ pub(super) async fn run(node: &Node) {
     let mut metadata = node.metadata.state();
     // The waits cannot fail, because the node holds the sender.
     drop(metadata.wait_for(|metadata| metadata.cluster_version() >= Some(ClusterVersion::FOURTH)).await);
-    node.standstills.note_store(node.standstills.is_store_down(), Instant::now());
+    node.outage_history.note_store(node.outage_history.is_store_down(), Instant::now());
     loop {
         let is_needed = metadata.borrow().tier().store_id.is_some();
         let mut check = pin!(identify(node, is_needed));

@@ -69,7 +69,7 @@ pub(super) async fn import(
     copies: &[TopicCopy<'_>],
     parts: &Parts,
 ) -> Result<Vec<String>, PromotionError> {
-    let client = &OwnClient::new(&run.home, CALL_TIMEOUT)?;
+    let client = &OwnClient::new(&run.protocol, CALL_TIMEOUT)?;
     let copies: BTreeMap<_, _> = copies.iter().map(|copy| (copy.topic.id, copy)).collect();
     let mut omissions = Vec::new();
     for resting in state.mirrors().resting_queues() {

@@ -41,7 +41,7 @@ pub(super) struct Queues {
 impl Queues {
     pub(super) fn new(run: &Run) -> Self {
         Self {
-            image: Image::new(&run.home),
+            image: Image::new(&run.protocol),
             reading_time: Duration::ZERO,
             stored: BTreeMap::new(),
             held: HeldStates::default(),

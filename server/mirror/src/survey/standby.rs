@@ -56,7 +56,7 @@ impl Standby {
     pub(super) fn new(run: &Run, id: u64) -> Self {
         Self {
             id,
-            image: Image::new(&run.home),
+            image: Image::new(&run.protocol),
             logins: None,
             amqp: None,
             deletions: Deletions::default(),

@@ -89,7 +89,7 @@ impl Cluster {
         let (mut caller, answer) = oneshot::channel();
         let (take, taken) = oneshot::channel();
         // A task, because a leader may lock jobs for a request whose caller has just left.
-        spawn(TaskKind::Client(&self.home.scope), "take jobs", async move {
+        spawn(TaskKind::Client(&self.protocol.scope), "take jobs", async move {
             let jobs = cluster.lock(&receiver, &mut caller).await;
             let receipts: Vec<_> = jobs.iter().flatten().map(|job| receiver.receipt(job)).collect();
             drop(caller.send(jobs));
@@ -106,7 +106,7 @@ impl Cluster {
                 // If the release fails, the lock still expires.
                 let release =
                     async move { drop(own.settle(&permits, &topic, &receipt, Outcome::Release(release)).await) };
-                spawn(TaskKind::Client(&cluster.home.scope), "release jobs", release);
+                spawn(TaskKind::Client(&cluster.protocol.scope), "release jobs", release);
             }
         });
 
@@ -218,7 +218,7 @@ impl Cluster {
         let mut retries = Retries::new();
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let wait = if *self.home.stopping.borrow() { Duration::ZERO } else { left.min(POLL_MAX) };
+            let wait = if *self.protocol.stopping.borrow() { Duration::ZERO } else { left.min(POLL_MAX) };
             request.wait_ms = u32::try_from(wait.as_millis()).unwrap_or(0);
             let poll = async {
                 let leader = self.leader(topic, request.partition)?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tidelog_client::{BrokerId, PartitionId, RecordView};
-use tidelog_link::Home;
+use tidelog_link::ProtocolContext;
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::LeaderEpoch;
 use tidelog_raft::metadata::Topic;
@@ -37,7 +37,7 @@ pub(super) enum Direction {
 }
 
 pub(crate) struct KeyIndex {
-    home: Arc<Home>,
+    protocol: Arc<ProtocolContext>,
     state: Mutex<State>,
 }
 
@@ -94,8 +94,8 @@ pub(super) fn hash(key: &[u8]) -> u32 {
 }
 
 impl KeyIndex {
-    pub(super) fn new(home: Arc<Home>) -> Self {
-        Self { home, state: Mutex::default() }
+    pub(super) fn new(protocol: Arc<ProtocolContext>) -> Self {
+        Self { protocol, state: Mutex::default() }
     }
 
     /// Returns an indexer, which must get every committed record from the offset `start` on.
@@ -136,7 +136,7 @@ impl KeyIndex {
     }
 
     fn log(&self, identity: LogIdentity) -> Option<Log> {
-        let leadership = self.home.node.leadership(identity)?;
+        let leadership = self.protocol.node.leadership(identity)?;
         Some(Log { identity, leader: leadership.leader?, epoch: leadership.epoch })
     }
 }

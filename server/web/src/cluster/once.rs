@@ -12,7 +12,7 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::limits::BATCH_BYTES_CEILING;
 use tidelog_broker::partitions::write_ids::{HEADER, WriteId};
 use tidelog_client::{ErrorCode, PartitionId};
-use tidelog_link::{BatchSender, Home};
+use tidelog_link::{BatchSender, ProtocolContext};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, PushError, RecordBatch};
@@ -83,8 +83,8 @@ struct Part {
 }
 
 impl OnceSender {
-    pub(super) fn new(home: &Arc<Home>) -> Self {
-        Self { batches: BatchSender::new(home), waiting_bytes: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
+    pub(super) fn new(protocol: &Arc<ProtocolContext>) -> Self {
+        Self { batches: BatchSender::new(protocol), waiting_bytes: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }
     }
 }
 

@@ -52,7 +52,7 @@ struct Exchange<'a> {
 }
 
 pub(super) async fn serve(server: Arc<Server>, stream: Stream, origin: Arc<Origin>) {
-    let _delays_stop = server.home.stopping.subscribe();
+    let _delays_stop = server.protocol.stopping.subscribe();
     let Some((stream, unread, reply)) = Box::pin(serve_requests(&server, stream, &origin)).await else { return };
     let origin = reply.extensions().get::<Arc<Origin>>().cloned().unwrap_or(origin);
     let is_chunked = reply.version() == Version::HTTP_11;
@@ -85,7 +85,7 @@ async fn serve_requests(server: &Server, stream: Stream, origin: &Origin) -> Opt
     let mut connection =
         http1::Builder::new().max_buf_size(BUFFER_BYTES).serve_connection(TokioIo::new(stream), service);
 
-    let mut stopping = server.home.stopping.subscribe();
+    let mut stopping = server.protocol.stopping.subscribe();
     let mut is_stopping = false;
     loop {
         let idle = exchange.idle_since.lock().map(|since| since.elapsed()).unwrap_or_default();
@@ -123,8 +123,8 @@ impl Exchange<'_> {
         } else if request.uri().path().starts_with(PATH) || self.origin.is_of_page_port {
             let request = request.map(|body| Body::new(EndingBody { body, end: self.input_end.clone() }));
             self.server.respond(self.origin, request).await
-        } else if request.uri().path() == ready::PATH && self.server.home.node.plane.config.dev {
-            ready::respond(&self.server.home, self.origin, &request.into_parts().0)
+        } else if request.uri().path() == ready::PATH && self.server.protocol.node.plane.config.dev {
+            ready::respond(&self.server.protocol, self.origin, &request.into_parts().0)
         } else {
             let text = Content::Whole(((self.server.signpost)(request.headers()) + API_HINT).into());
             reply::new(400, text).with("content-type", "text/plain; charset=utf-8").with("connection", "close")

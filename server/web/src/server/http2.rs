@@ -26,7 +26,7 @@ pub(super) fn serve(server: &Weak<Server>, gate: &Gate, request: Request<Body>) 
     let (sender, response) = oneshot::channel();
     if let Some(server) = server.upgrade() {
         spawn(
-            TaskKind::Client(&server.home.scope),
+            TaskKind::Client(&server.protocol.scope),
             "HTTP request",
             exchange(Arc::clone(&server), request, sender).map(drop),
         );
@@ -43,7 +43,7 @@ async fn exchange(
     request: Request<Body>,
     mut sender: oneshot::Sender<Response<Body>>,
 ) -> Option<()> {
-    let _delays_stop = server.home.stopping.subscribe();
+    let _delays_stop = server.protocol.stopping.subscribe();
     let origin = request.extensions().get::<Caller>()?.origin.clone();
     let is_head = request.method() == http::Method::HEAD;
     let (head, content) = tokio::select! {

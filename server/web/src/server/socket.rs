@@ -300,7 +300,7 @@ impl Session<'_> {
         self.opening.push((topic, opened));
         let output = Arc::clone(&self.output);
         let own_id = id.to_owned();
-        let task = AbortOnDrop(spawn(TaskKind::Client(&self.api.cluster.home.scope), "subscription", async move {
+        let task = AbortOnDrop(spawn(TaskKind::Client(&self.api.cluster.protocol.scope), "subscription", async move {
             // The box frees the memory of the opening, which an idle subscription would otherwise keep.
             let mut subscription = match Box::pin(streams.subscribe(rights, wanted)).await {
                 Ok(subscription) => subscription,
@@ -385,7 +385,7 @@ impl Session<'_> {
         let cluster = Arc::clone(&self.api.cluster);
         let output = Arc::clone(&self.output);
         let id = id.to_owned();
-        spawn(TaskKind::Client(&self.api.cluster.home.scope), "command of a WebSocket", async move {
+        spawn(TaskKind::Client(&self.api.cluster.protocol.scope), "command of a WebSocket", async move {
             OptionFuture::from(earlier).await;
             output.answer(&id, accepted.result(&cluster).await.map(|stored| stored.json())).await;
             drop(unanswered);

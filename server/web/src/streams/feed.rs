@@ -85,7 +85,7 @@ impl Streams {
         let feed = found.cloned().unwrap_or_else(|| {
             let state = Mutex::new(State { offsets: range.end.offsets.clone(), ..State::default() });
             let feed = feeds.push_mut(Arc::new(Feed { permit: range.permit.clone(), topic: Arc::clone(topic), state }));
-            spawn(TaskKind::Background(&self.cluster.home.scope), "feed", Arc::clone(self).run(Arc::clone(feed)));
+            spawn(TaskKind::Background(&self.cluster.protocol.scope), "feed", Arc::clone(self).run(Arc::clone(feed)));
             Arc::clone(feed)
         });
         let mut state = feed.state.lock();

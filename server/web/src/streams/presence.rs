@@ -81,8 +81,8 @@ impl Presence {
             entered: Notify::new(),
             failures: Attempts::default(),
         });
-        spawn(TaskKind::Background(&cluster.home.scope), "follow presence", Arc::clone(&presence).follow());
-        spawn(TaskKind::Background(&cluster.home.scope), "reconcile presence", Arc::clone(&presence).reconcile());
+        spawn(TaskKind::Background(&cluster.protocol.scope), "follow presence", Arc::clone(&presence).follow());
+        spawn(TaskKind::Background(&cluster.protocol.scope), "reconcile presence", Arc::clone(&presence).reconcile());
         presence
     }
 

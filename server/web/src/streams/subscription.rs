@@ -125,7 +125,7 @@ impl Streams {
             is_live: false,
             failure: None,
             _held: (
-                AbortOnDrop(spawn(TaskKind::Client(&cluster.home.scope), "guard of a subscription", guard)),
+                AbortOnDrop(spawn(TaskKind::Client(&cluster.protocol.scope), "guard of a subscription", guard)),
                 counted,
                 share,
             ),

@@ -76,7 +76,7 @@ impl Relay {
         let start = || {
             let (sender, waiting) = mpsc::unbounded_channel();
             spawn(
-                TaskKind::Background(&self.cluster.home().scope),
+                TaskKind::Background(&self.cluster.protocol().scope),
                 "AMQP relay",
                 Arc::clone(self).relay_all(to, waiting),
             );

@@ -79,7 +79,7 @@ impl QueueDeleter {
 
         let unshared = Box::pin(handover::before_deletion(
             self.cluster.node(),
-            &self.cluster.home().queues,
+            &self.cluster.protocol().queues,
             self.cluster.own_access(),
             queue.native.as_str(),
         ))

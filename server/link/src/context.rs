@@ -18,7 +18,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The broker that a protocol runs in. Only the tasks of its `scope` may hold it.
-pub struct Home {
+pub struct ProtocolContext {
     pub node: Arc<Node>,
     pub queues: Arc<QueueTasks>,
     pub(crate) services: Routes,
@@ -36,11 +36,11 @@ pub struct Home {
 pub struct Running {
     stopping: watch::Sender<bool>,
     scope: Scope,
-    home: Weak<Home>,
+    protocol: Weak<ProtocolContext>,
 }
 
-impl Home {
-    /// Returns a home whose client calls `services` on this broker, and other brokers through `connector`.
+impl ProtocolContext {
+    /// Returns a context whose client calls `services` on this broker, and other brokers through `connector`.
     pub fn new(
         node: &Arc<Node>,
         queues: &Arc<QueueTasks>,
@@ -49,7 +49,7 @@ impl Home {
     ) -> (Arc<Self>, Running) {
         let stopping = watch::Sender::new(false);
         let scope = Scope::new(node.supervisor());
-        let home = Arc::new(Self {
+        let protocol = Arc::new(Self {
             node: Arc::clone(node),
             queues: Arc::clone(queues),
             services,
@@ -58,19 +58,19 @@ impl Home {
             stopping: stopping.clone(),
             scope: scope.clone(),
         });
-        let running = Running { stopping, scope, home: Arc::downgrade(&home) };
-        (home, running)
+        let running = Running { stopping, scope, protocol: Arc::downgrade(&protocol) };
+        (protocol, running)
     }
 
     /// Starts to keep `down` up to date.
     pub fn watch_brokers(self: &Arc<Self>) {
-        let home = Arc::clone(self);
+        let protocol = Arc::clone(self);
         spawn(TaskKind::Background(&self.scope), "watch brokers", async move {
             loop {
-                let state = home.node.metadata.state().borrow().clone();
+                let state = protocol.node.metadata.state().borrow().clone();
                 let down: Vec<_> =
-                    state.brokers().map(|(id, _)| id).filter(|id| home.node.peers().is_down(*id)).collect();
-                home.down.send_if_modified(|known| std::mem::replace(known, down) != *known);
+                    state.brokers().map(|(id, _)| id).filter(|id| protocol.node.peers().is_down(*id)).collect();
+                protocol.down.send_if_modified(|known| std::mem::replace(known, down) != *known);
                 sleep(WATCH_INTERVAL).await;
             }
         });
@@ -83,7 +83,7 @@ impl Running {
         self.stopping.send_replace(true);
         drop(timeout(DRAIN_TIMEOUT, self.stopping.closed()).await);
         self.scope.stop().await;
-        while self.home.strong_count() > 0 {
+        while self.protocol.strong_count() > 0 {
             sleep(Duration::from_millis(1)).await;
         }
     }

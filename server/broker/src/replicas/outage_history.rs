@@ -25,7 +25,7 @@ const READ_REPEATED_WITHIN: Duration = Duration::from_secs(6);
 
 /// The latest standstills that this broker has seen.
 #[derive(Debug, Default)]
-pub(crate) struct Standstills(Mutex<Known>);
+pub(crate) struct OutageHistory(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -48,7 +48,7 @@ struct Known {
 #[derive(Debug, Default)]
 struct Periods(VecDeque<Range<Instant>>);
 
-impl Standstills {
+impl OutageHistory {
     /// Notes that this broker runs at `now`. The first task to run after a standstill ends it.
     pub(crate) fn note_running(&self, now: Instant) {
         let mut known = self.0.lock();
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn only_a_long_gap_is_a_standstill() {
-        let standstills = Standstills::default();
+        let standstills = OutageHistory::default();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         for ms in [0, 1000, 500, 2000, 9000, 9250] {
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn another_broker_stands_still_from_the_check_before_it_was_down() {
-        let standstills = Standstills::default();
+        let standstills = OutageHistory::default();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let broker = BrokerId::new(2);
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn the_majority_is_lost_while_half_of_the_brokers_are_down() {
-        let standstills = Standstills::default();
+        let standstills = OutageHistory::default();
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         for (ms, down) in [(0, &[][..]), (250, &[2]), (500, &[2, 3]), (750, &[3]), (1000, &[])] {
