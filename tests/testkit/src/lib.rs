@@ -5,10 +5,10 @@
 
 #![forbid(unsafe_code)]
 
-mod broker;
 mod process;
+mod serve;
 mod tools;
 
-pub use broker::{BrokerProcess, configure, serve, tidelog};
 pub use process::{Lines, PATIENCE, Process, pass, poll, within};
+pub use serve::{BrokerProcess, configure, serve, tidelog};
 pub use tools::{lacks_tool, not_run};
