@@ -46,7 +46,7 @@ use crate::account_run::AccountRun;
 use crate::disk::Disk;
 use crate::healing::Healing;
 use crate::injection::Injection;
-use crate::nemesis::{Cluster, Fault};
+use crate::nemesis::{Fault, Nemesis};
 use crate::process::Launch;
 use crate::queue_run::QueueRun;
 use crate::transaction_run::TransactionRun;
@@ -208,7 +208,7 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
     let (brokers, client) = launch(arguments)?.start(arguments.brokers, dir, &disks).await?;
     let speedup = if arguments.hurry { 5 } else { 1 };
     let next_id = arguments.brokers + 1;
-    let mut cluster = Cluster {
+    let mut nemesis = Nemesis {
         brokers,
         disks,
         client: client.clone(),
@@ -233,11 +233,11 @@ async fn run(arguments: &Arguments, dir: &Path, disks: Vec<Disk>, kinds: &[Fault
     let leaders = tokio::spawn(count_leaders(client, finished.subscribe()));
     let mut faults = plan(kinds, arguments.faults);
     match arguments.queue_run.queues {
-        Some(workers) => arguments.queue_run.run(workers, &mut cluster, (clients, over), &faults).await?,
+        Some(workers) => arguments.queue_run.run(workers, &mut nemesis, (clients, over), &faults).await?,
         None if arguments.transaction_run.transactions => {
-            arguments.transaction_run.run(&mut cluster, (clients, over), &mut faults, kinds).await?;
+            arguments.transaction_run.run(&mut nemesis, (clients, over), &mut faults, kinds).await?;
         }
-        None => run_groups(&mut cluster, (clients, over), &faults).await?,
+        None => run_groups(&mut nemesis, (clients, over), &faults).await?,
     }
     finished.send_replace(true);
     recorder.finish()?;
@@ -264,20 +264,20 @@ fn plan(kinds: &[Fault], count: u32) -> Vec<Fault> {
 
 /// Runs producers, consumers and consumer groups while faults are injected, and then reads all partitions.
 async fn run_groups(
-    cluster: &mut Cluster,
+    nemesis: &mut Nemesis,
     (mut clients, mut over): (Clients, watch::Sender<bool>),
     faults: &[Fault],
 ) -> Result<(), Box<dyn Error>> {
     // Enable compaction so that the leader drops Raft entries that a lagging broker may still need. No record is
     // removed, because each has its own key.
     let configs = [("segment_ms", "1000"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0")];
-    let mut tasks = clients.start(u32::try_from(cluster.brokers.len().min(3))?, &configs).await;
+    let mut tasks = clients.start(u32::try_from(nemesis.brokers.len().min(3))?, &configs).await;
     sleep(CALM).await;
     for &fault in faults {
         if fault.needs_stopped_clients() {
             end(&over, &mut tasks).await?;
         }
-        cluster.inject(fault, fastrand::usize(..cluster.brokers.len()), &clients.recorder).await?;
+        nemesis.inject(fault, fastrand::usize(..nemesis.brokers.len()), &clients.recorder).await?;
         if fault.needs_stopped_clients() {
             over = watch::Sender::new(false);
             clients.over = over.subscribe();
@@ -288,8 +288,8 @@ async fn run_groups(
     end(&over, &mut tasks).await?;
     clients.drain().await;
     // The small file systems of disk faults may stay short of space.
-    if cluster.disks.is_empty() {
-        cluster.wait_until_healthy().await?;
+    if nemesis.disks.is_empty() {
+        nemesis.wait_until_healthy().await?;
     }
     Ok(())
 }

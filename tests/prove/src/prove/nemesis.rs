@@ -133,8 +133,8 @@ fn within(begun: Instant, what: &str) -> io::Result<()> {
     }
 }
 
-/// The brokers and their disks.
-pub(crate) struct Cluster {
+/// Injects faults into brokers and their disks.
+pub(crate) struct Nemesis {
     pub(crate) brokers: Vec<Broker>,
     /// One disk per broker, in the order of `brokers`. Empty if this machine does not allow mounting.
     pub(crate) disks: Vec<Disk>,
@@ -149,7 +149,7 @@ pub(crate) struct Cluster {
     pub(crate) other_topic: Option<&'static str>,
 }
 
-impl Cluster {
+impl Nemesis {
     /// Injects a fault into the broker with the index `victim`, waits, and heals it.
     pub(crate) async fn inject(&mut self, fault: Fault, victim: usize, recorder: &Recorder) -> io::Result<()> {
         let victim = if fault == Fault::KillCoordinator { self.coordinator().await } else { victim };

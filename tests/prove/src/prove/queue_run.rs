@@ -8,7 +8,7 @@ use tidelog_prove::{Clients, PARTITIONS, QueueClients, Workers, Workload, dial, 
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::nemesis::{Cluster, Fault};
+use crate::nemesis::{Fault, Nemesis};
 
 /// The default faults for a run that tests queues.
 pub(crate) const FAULTS: [Fault; 5] = [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Cut, Fault::OneWayCut];
@@ -44,14 +44,14 @@ impl QueueRun {
     pub(crate) async fn run(
         &self,
         workers: Workers,
-        cluster: &mut Cluster,
+        nemesis: &mut Nemesis,
         (clients, over): (Clients, watch::Sender<bool>),
         faults: &[Fault],
     ) -> Result<(), Box<dyn Error>> {
         let workload = Workload {
             workers,
             partitions: PARTITIONS,
-            replicas: u32::try_from(cluster.brokers.len().min(3))?,
+            replicas: u32::try_from(nemesis.brokers.len().min(3))?,
             is_compacted: false,
             prefetch: 512,
             // Members that never fail (`Steady`) get locks that outlast any fault, so that no fault makes a lock
@@ -59,24 +59,24 @@ impl QueueRun {
             lock_ms: if workers == Workers::Steady { 10_000 } else { 3_000 },
             // A busy machine can stall a process or a sync for more than a second.
             latency_max_ms: 2_000,
-            addresses: cluster.addresses(),
+            addresses: nemesis.addresses(),
             dial,
         };
         let queues = QueueClients::start(Clients { pause: clients.pause * 3, ..clients.clone() }, workload).await?;
         sleep(CALM).await;
         for number in 0..self.transfers + self.restarts {
             if number >= self.transfers {
-                let leader = any_leader(&queues, cluster).await;
-                planned_transfer(&clients.recorder, 0..PARTITIONS, async { cluster.restart(leader) }).await?;
+                let leader = any_leader(&queues, nemesis).await;
+                planned_transfer(&clients.recorder, 0..PARTITIONS, async { nemesis.restart(leader) }).await?;
             } else if !queues.transfer().await {
                 return Err("a leadership transfer failed without a fault".into());
             }
             sleep(Duration::from_millis(fastrand::u64(PAUSE_MS))).await;
         }
-        cluster.extra_silence = EXTRA_SILENCE;
+        nemesis.extra_silence = EXTRA_SILENCE;
         for fault in faults {
-            let leader = any_leader(&queues, cluster).await;
-            cluster.inject(*fault, leader, &clients.recorder).await?;
+            let leader = any_leader(&queues, nemesis).await;
+            nemesis.inject(*fault, leader, &clients.recorder).await?;
         }
         sleep(CALM).await;
         over.send_replace(true);
@@ -85,7 +85,7 @@ impl QueueRun {
 }
 
 /// Returns the index of a broker that leads a partition.
-async fn any_leader(queues: &QueueClients, cluster: &Cluster) -> usize {
+async fn any_leader(queues: &QueueClients, nemesis: &Nemesis) -> usize {
     let leader = queues.any_leader().await.get();
-    cluster.brokers.iter().position(|broker| broker.id == leader).unwrap_or(0)
+    nemesis.brokers.iter().position(|broker| broker.id == leader).unwrap_or(0)
 }

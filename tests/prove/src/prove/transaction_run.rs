@@ -8,7 +8,7 @@ use tidelog_prove::{Clients, OUTPUTS, PARTITIONS, TransactionClients, Transactio
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use crate::nemesis::{Cluster, Fault};
+use crate::nemesis::{Fault, Nemesis};
 
 /// The default faults for a run that tests transactions.
 pub(crate) const FAULTS: [Fault; 7] =
@@ -49,30 +49,30 @@ impl TransactionRun {
     /// Starts the clients, disturbs the cluster, and records the final state. Adds further faults to `faults`.
     pub(crate) async fn run(
         &self,
-        cluster: &mut Cluster,
+        nemesis: &mut Nemesis,
         (clients, over): (Clients, watch::Sender<bool>),
         faults: &mut Vec<Fault>,
         kinds: &[Fault],
     ) -> Result<(), Box<dyn Error>> {
         let workload = TransactionWorkload {
             partitions: PARTITIONS,
-            replicas: u32::try_from(cluster.brokers.len().min(3))?,
+            replicas: u32::try_from(nemesis.brokers.len().min(3))?,
             configs: &[("segment_ms", "10000"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0.02")],
             timeout: Duration::from_secs(4),
             failure_interval: 50,
-            addresses: cluster.addresses(),
+            addresses: nemesis.addresses(),
             dial,
         };
         let mut running = TransactionClients::start(Clients { pause: PAUSE, ..clients.clone() }, workload).await?;
         running.administer(TRANSFER_INTERVAL, false);
-        cluster.extra_silence = EXTRA_SILENCE;
-        cluster.other_topic = Some(OUTPUTS);
+        nemesis.extra_silence = EXTRA_SILENCE;
+        nemesis.other_topic = Some(OUTPUTS);
         let calm = async || timeout(CALM_MAX, running.progress(CALM_COMMITS)).await.ok();
         calm().await;
         let end = Instant::now() + self.duration();
         let further = std::iter::from_fn(|| fastrand::choice(kinds).copied().filter(|_| Instant::now() < end));
         for fault in std::mem::take(faults).into_iter().chain(further) {
-            cluster.inject(fault, fastrand::usize(..cluster.brokers.len()), &clients.recorder).await?;
+            nemesis.inject(fault, fastrand::usize(..nemesis.brokers.len()), &clients.recorder).await?;
             faults.push(fault);
             calm().await;
         }

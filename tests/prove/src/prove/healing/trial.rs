@@ -21,7 +21,7 @@ use super::plan::{BROKERS, Call, Plan};
 use super::probe::Probe;
 use super::summary::Recovery;
 use crate::injection::{Injection, Threads};
-use crate::nemesis::{Cluster, Fault};
+use crate::nemesis::{Fault, Nemesis};
 use crate::process::{Broker, Launch};
 
 /// How long a cluster may take to recover after a fault is lifted.
@@ -54,7 +54,7 @@ type Failure = Box<dyn Error>;
 
 /// A running cluster with its clients and observers.
 pub(super) struct Trial {
-    cluster: Cluster,
+    nemesis: Nemesis,
     load: Load,
     probe: Probe,
     health: Health,
@@ -83,9 +83,9 @@ impl Trial {
             Clients { recorder, client: client.clone(), connect: None, pause: CLIENT_PAUSE, over: over.subscribe() };
         let tasks = timeout(PATIENCE, clients.start(BROKERS, &LOAD_CONFIGS)).await?;
         let (disks, extra_silence) = (Vec::new(), Duration::ZERO);
-        let cluster =
-            Cluster { brokers, disks, client, speedup: 5, extra_silence, next_id: BROKERS + 1, other_topic: None };
-        let mut trial = Self { cluster, load: Load { clients, over, tasks }, probe, health, history, rounds: 0 };
+        let nemesis =
+            Nemesis { brokers, disks, client, speedup: 5, extra_silence, next_id: BROKERS + 1, other_topic: None };
+        let mut trial = Self { nemesis, load: Load { clients, over, tasks }, probe, health, history, rounds: 0 };
         trial.settle().await?;
         Ok(trial)
     }
@@ -103,7 +103,7 @@ impl Trial {
     /// Kills and restarts all brokers, so that they read what the faults left on disk. Then compares all records of all
     /// replicas, and checks the history.
     pub(super) async fn finish(mut self) -> Result<(), Failure> {
-        self.cluster.inject(Fault::KillAll, 0, &self.load.clients.recorder).await?;
+        self.nemesis.inject(Fault::KillAll, 0, &self.load.clients.recorder).await?;
         self.probe.compare_all();
         self.settle().await?;
         timeout(PATIENCE, self.load.drain()).await.map_err(|_| "the clients do not finish")??;
@@ -140,7 +140,7 @@ impl Trial {
         let threads = if plan.call == Call::Map { Threads::Existing } else { Threads::All };
         let mut injections = Vec::new();
         for victim in &plan.victims {
-            injections.push(Injection::attach(&self.cluster.brokers[*victim], &plan.rules(), threads).await?);
+            injections.push(Injection::attach(&self.nemesis.brokers[*victim], &plan.rules(), threads).await?);
         }
         let has_acted = Cell::new(false);
         let fault = async {
@@ -185,7 +185,7 @@ impl Trial {
     /// Creates the topic of this round, and deletes that of the round before the previous one. A steady load alone
     /// makes few calls on directories. The new topic rolls and deletes a segment for each record.
     async fn change_topics(&self) {
-        let admin = self.cluster.client.admin();
+        let admin = self.nemesis.client.admin();
         let exists = async |name: &str| {
             let topics = timeout(CALL_TIMEOUT, admin.list_topics(false)).await.ok()?.ok()?;
             Some(topics.iter().any(|topic| topic.name.as_str() == name))
@@ -217,7 +217,7 @@ impl Trial {
 
     /// Fails if a broker has exited, or a client has received an error that no application can handle.
     async fn check_processes(&mut self) -> Result<(), Failure> {
-        if let Some(id) = self.cluster.brokers.iter_mut().find_map(|broker| broker.has_ended().then_some(broker.id)) {
+        if let Some(id) = self.nemesis.brokers.iter_mut().find_map(|broker| broker.has_ended().then_some(broker.id)) {
             return Err(format!("broker {id} exited").into());
         }
         match self.load.tasks.iter().position(JoinHandle::is_finished) {
