@@ -1,14 +1,20 @@
 //! Runs brokers and other programs as child processes, for tests and benchmarks.
 //!
-//! With the feature `unify`, the crate enables each feature of a dependency that any member of the workspace enables.
-//! Members enable it in their dev-dependencies, so `cargo test -p X` reuses what `cargo test --workspace` has built.
+//! A test with faults or restarts uses a [`Cluster`], or one of its [`Broker`]s. A test that builds the command line
+//! of a broker itself uses [`serve`] and [`BrokerProcess`].
 
 #![forbid(unsafe_code)]
 
+mod addresses;
+mod broker;
+mod cluster;
 mod process;
 mod serve;
 mod tools;
 
-pub use process::{Lines, PATIENCE, Process, pass, poll, within};
+pub use addresses::free_addresses;
+pub use broker::{Broker, Program};
+pub use cluster::Cluster;
+pub use process::{Lines, PATIENCE, Process, pass, poll, succeed, within};
 pub use serve::{BrokerProcess, configure, serve, tidelog};
 pub use tools::{lacks_tool, not_run};

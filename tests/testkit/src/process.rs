@@ -81,7 +81,18 @@ impl Process {
         }
     }
 
-    fn exit_within(&mut self, patience: Duration) -> io::Result<Option<ExitStatus>> {
+    /// Sends SIGSTOP, and waits until all threads have stopped: on a busy machine, they can still answer requests for
+    /// some time.
+    pub(crate) fn pause(&self) -> io::Result<()> {
+        let pid = Pid::from_child(&self.0);
+        kill_process(pid, Signal::STOP)?;
+
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
+        let stopped = within(PATIENCE, || waitid(WaitId::Pid(pid), options).transpose()).transpose()?;
+        stopped.map(drop).ok_or_else(|| io::Error::other("the process did not stop in time"))
+    }
+
+    pub(crate) fn exit_within(&mut self, patience: Duration) -> io::Result<Option<ExitStatus>> {
         within(patience, || self.0.try_wait().transpose()).transpose()
     }
 }
@@ -93,15 +104,12 @@ impl Process {
         Self(command.spawn().expect("the program starts"))
     }
 
-    /// Sends a signal to a process that has not been waited for. After `STOP`, waits until all its threads have stopped:
-    /// on a busy machine, they can still answer requests for some time.
+    /// Sends a signal to a process that has not been waited for. After `STOP`, waits until all its threads have stopped.
     pub fn signal(&self, signal: Signal) {
-        let pid = Pid::from_child(&self.0);
-        kill_process(pid, signal).expect("the process exists");
         if signal == Signal::STOP {
-            let options =
-                WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
-            poll("the process stops", || waitid(WaitId::Pid(pid), options).expect("it is a child"));
+            self.pause().expect("the process stops");
+        } else {
+            kill_process(Pid::from_child(&self.0), signal).expect("the process exists");
         }
     }
 
@@ -139,6 +147,19 @@ impl Drop for Process {
             eprint!("{}", String::from_utf8_lossy(&unread));
         }
     }
+}
+
+/// Runs a command until it ends.
+///
+/// # Errors
+/// If it fails. The error has its output.
+pub fn succeed(command: &mut Command) -> io::Result<()> {
+    let output = command.output()?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let printed = [output.stdout, output.stderr].concat();
+    Err(io::Error::other(format!("{command:?}: {}: {}", output.status, String::from_utf8_lossy(&printed))))
 }
 
 /// Calls `ask` until it returns a value.
