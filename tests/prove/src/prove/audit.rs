@@ -4,10 +4,10 @@ use std::error::Error;
 use std::time::Duration;
 
 use tidelog_client::{Client, NewTopic, Offset, OffsetCommit, Producer, Record};
+use tidelog_testkit::Broker;
 use tokio::time::Instant;
 
 use crate::injection::{Injection, SYNCS};
-use crate::process::Broker;
 
 /// A topic with a replica on every broker.
 const TOPIC: &str = "audited";

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::NamedTempFile;
+use tidelog_testkit::Broker;
 use tokio::time::{Instant, sleep};
-
-use crate::process::Broker;
 
 /// How long to wait for `strace` to inject its first failure or delay. A broker under load makes the affected system
 /// calls often.
@@ -116,7 +115,7 @@ impl Injection {
         let begun = Instant::now();
         while tasks.iter().any(is_free) {
             if injection.tracer.try_wait()?.is_some() || begun.elapsed() > PATIENCE {
-                return Err(io::Error::other(format!("strace did not attach to broker {}", broker.id)));
+                return Err(io::Error::other(format!("strace did not attach to broker {}", broker.id())));
             }
             sleep(Duration::from_millis(5)).await;
         }

@@ -3,7 +3,7 @@
 //! | File | What it does |
 //! |---|---|
 //! | `nemesis` | the faults, and how they are injected |
-//! | `process` | a broker process across restarts |
+//! | `process` | the program, the ports and the configs of the brokers |
 //! | `disk` | file systems that can lose power |
 //! | `injection` | failures and delays of system calls |
 //! | `audit` | checks that answers wait for their syncs |

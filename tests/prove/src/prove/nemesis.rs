@@ -5,13 +5,14 @@ use std::io;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use rustix::process::Signal;
 use tidelog_client::{BrokerId, Client};
 use tidelog_prove::{COORDINATOR_COUNT, COORDINATORS, PARTITIONS, Recorder, SHARED, TOPIC, until};
+use tidelog_testkit::{Broker, Cluster, succeed};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::disk::Disk;
 use crate::injection::{Injection, SYNCS};
-use crate::process::{Broker, succeed};
 
 /// How long a fault lasts, in milliseconds.
 const DURATION_MS: std::ops::Range<u64> = 200..3000;
@@ -135,7 +136,7 @@ fn within(begun: Instant, what: &str) -> io::Result<()> {
 
 /// Injects faults into brokers and their disks.
 pub(crate) struct Nemesis {
-    pub(crate) brokers: Vec<Broker>,
+    pub(crate) brokers: Cluster,
     /// One disk per broker, in the order of `brokers`. Empty if this machine does not allow mounting.
     pub(crate) disks: Vec<Disk>,
     pub(crate) client: Client,
@@ -158,8 +159,8 @@ impl Nemesis {
         let mut injection = None;
         recorder.fault(&fault.name(), "begun");
         match fault {
-            Fault::Kill | Fault::KillCoordinator => self.brokers[victim].kill()?,
-            Fault::KillAll => self.brokers.iter_mut().try_for_each(Broker::kill)?,
+            Fault::Kill | Fault::KillCoordinator => self.brokers[victim].kill(),
+            Fault::KillAll => self.brokers.kill_all(),
             Fault::RollingRestart => (0..self.brokers.len()).try_for_each(|broker| self.restart(broker))?,
             Fault::Transfer => self.transfer().await?,
             Fault::Pause => self.brokers[victim].pause()?,
@@ -177,7 +178,7 @@ impl Nemesis {
             Fault::Replace => self.brokers[victim].lose_data()?,
             Fault::Exchange => self.exchange(victim).await?,
             Fault::Reassign => self.reassign(victim).await?,
-            Fault::NewAddresses => self.brokers.iter_mut().try_for_each(Broker::kill)?,
+            Fault::NewAddresses => self.brokers.kill_all(),
             Fault::LostMajority => self.lose_all_but(victim).await?,
             Fault::SlowDisk | Fault::FailedSync | Fault::Resets => {
                 let (call, how) = fault.injection().ok_or(io::ErrorKind::InvalidInput)?;
@@ -193,10 +194,10 @@ impl Nemesis {
                 self.wait_for_commit().await;
                 self.start(victim)?;
             }
-            Fault::KillAll | Fault::PowerCutAll => self.start_all()?,
+            Fault::KillAll | Fault::PowerCutAll => self.brokers.start_all()?,
             Fault::NewAddresses => {
                 self.brokers.iter_mut().for_each(Broker::change_address);
-                self.start_all()?;
+                self.brokers.start_all()?;
             }
             Fault::Pause => self.brokers[victim].resume()?,
             Fault::Cut | Fault::OneWayCut => self.heal().await,
@@ -208,32 +209,28 @@ impl Nemesis {
             // A broker does not retry a failed sync, so it has to restart.
             Fault::FailedSync => {
                 drop(injection);
-                self.brokers[victim].kill()?;
+                self.brokers[victim].kill();
                 self.start(victim)?;
             }
         }
         recorder.fault(&fault.name(), "healed");
-        if let Some(broker) = self.brokers.iter_mut().find_map(|broker| broker.has_ended().then_some(broker.id)) {
+        if let Some(broker) = self.brokers.exited() {
             return Err(io::Error::other(format!("broker {broker} exited unexpectedly")));
         }
         sleep(Duration::from_millis(fastrand::u64(PAUSE_MS)) / self.speedup).await;
         Ok(())
     }
 
-    /// Returns the bootstrap addresses, with the spare ones.
-    pub(crate) fn addresses(&self) -> String {
-        self.brokers.iter().map(|broker| broker.addresses.join(",")).collect::<Vec<_>>().join(",")
-    }
-
     /// Starts a broker, which joins its cluster through the others.
-    pub(crate) fn start(&mut self, broker: usize) -> io::Result<()> {
-        self.name_others(broker);
-        self.brokers[broker].start()
+    fn start(&mut self, broker: usize) -> io::Result<()> {
+        let id = self.brokers[broker].id();
+        self.brokers.start(id)
     }
 
     /// Shuts a broker down cleanly, which transfers its leaderships, and starts it again.
     pub(crate) fn restart(&mut self, broker: usize) -> io::Result<()> {
-        self.brokers[broker].shut_down()?;
+        self.brokers[broker].signal(Signal::TERM)?;
+        self.brokers[broker].wait()?;
         self.start(broker)
     }
 
@@ -269,27 +266,10 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Sets a broker's join list to the current addresses of the other brokers. Takes effect at its next start.
-    fn name_others(&mut self, broker: usize) {
-        let others = self.brokers.iter().enumerate().filter(|(other, _)| *other != broker);
-        let others: Vec<&str> = others.map(|(_, other)| other.address()).collect();
-        let join = (!others.is_empty()).then(|| others.join(","));
-        self.brokers[broker].join = join;
-    }
-
-    /// Starts all brokers at once, because none becomes ready alone.
-    fn start_all(&mut self) -> io::Result<()> {
-        (0..self.brokers.len()).for_each(|broker| self.name_others(broker));
-        std::thread::scope(|scope| {
-            let starting: Vec<_> = self.brokers.iter_mut().map(|broker| scope.spawn(|| broker.start())).collect();
-            starting.into_iter().try_for_each(|started| started.join().expect("a start does not panic"))
-        })
-    }
-
     /// Starts a broker with an empty data directory, and waits until it has caught up. Until then no other broker may
     /// lose its data.
     async fn replace(&mut self, replaced: usize) -> io::Result<()> {
-        let id = self.brokers[replaced].id.to_string();
+        let id = self.brokers[replaced].id().to_string();
         self.operate(&["cluster", "replace", &id]).await?;
         self.start(replaced)?;
         self.wait_until_whole().await
@@ -297,27 +277,31 @@ impl Nemesis {
 
     /// Adds a new broker to the cluster, and then removes the broker with the index `old`.
     async fn exchange(&mut self, old: usize) -> io::Result<()> {
-        let successor = self.brokers[old].successor(self.next_id)?;
+        let old_id = self.brokers[old].id();
+        let new_id = self.next_id;
         self.next_id += 1;
-        self.brokers.push(successor);
-        let new = self.brokers.len() - 1;
-        self.start(new)?;
-        let [new_id, old_id] = [new, old].map(|broker| self.brokers[broker].id.to_string());
-        self.operate(&["cluster", "add", &new_id]).await?;
-        self.operate(&["cluster", "remove", &old_id]).await?;
-        self.brokers.swap_remove(old).lose_data()?;
+
+        // The successor has the same rack and the same disk.
+        let data_dir = self.brokers[old].data_dir().with_file_name(format!("data-{new_id}"));
+        let successor = self.brokers[old].twin(new_id, &data_dir, &format!("{new_id}.log"));
+        self.brokers.add(successor);
+        self.brokers.start(new_id)?;
+
+        self.operate(&["cluster", "add", &new_id.to_string()]).await?;
+        self.operate(&["cluster", "remove", &old_id.to_string()]).await?;
+        self.brokers.remove(old_id).lose_data()?;
         self.wait_until_whole().await
     }
 
     /// Removes a replica of a partition for a while, then reorders the replicas.
     async fn reassign(&mut self, victim: usize) -> io::Result<()> {
         let partition = fastrand::choice(partitions()).ok_or(io::ErrorKind::NotFound)?;
-        let mut ids: Vec<String> = self.brokers.iter().map(|broker| broker.id.to_string()).collect();
+        let mut ids: Vec<String> = self.brokers.iter().map(|broker| broker.id().to_string()).collect();
         fastrand::shuffle(&mut ids);
         // Skip coordinator partitions: the cluster manages their replication factor itself.
         if partition.starts_with(TOPIC) {
             let fewer: Vec<String> =
-                ids.iter().filter(|id| **id != self.brokers[victim].id.to_string()).cloned().collect();
+                ids.iter().filter(|id| **id != self.brokers[victim].id().to_string()).cloned().collect();
             self.operate(&["cluster", "reassign", &partition, &fewer.join(",")]).await?;
         }
         self.operate(&["cluster", "reassign", &partition, &ids.join(",")]).await
@@ -331,8 +315,8 @@ impl Nemesis {
             let number = number.parse().map_err(io::Error::other)?;
             let has_all = async || {
                 let mut ends = BTreeSet::new();
-                for broker in &self.brokers {
-                    ends.insert(admin.log_end(topic, number, BrokerId::new(broker.id)).await.ok());
+                for broker in self.brokers.iter() {
+                    ends.insert(admin.log_end(topic, number, BrokerId::new(broker.id())).await.ok());
                 }
                 ends.len() == 1 && !ends.contains(&None)
             };
@@ -347,15 +331,17 @@ impl Nemesis {
 
     /// Recovers the cluster from the data of one broker, as operators do after the loss of a quorum.
     async fn recover(&mut self, survivor: usize) -> io::Result<()> {
-        self.brokers[survivor].kill()?;
-        self.brokers[survivor].recover()?;
-        self.brokers[survivor].join = None;
+        self.brokers[survivor].kill();
+        let mut command = self.brokers[survivor].command();
+        command.args(["cluster", "recover", "--accept-loss", "--data-dir"]).arg(self.brokers[survivor].data_dir());
+        succeed(&mut command)?;
+        self.brokers[survivor].set_join("");
         self.brokers[survivor].start()?;
         for partition in partitions() {
             self.operate(&["cluster", "recover", &partition, "--accept-loss"]).await?;
         }
         for lost in (0..self.brokers.len()).filter(|broker| *broker != survivor) {
-            let id = self.brokers[lost].id.to_string();
+            let id = self.brokers[lost].id().to_string();
             self.operate(&["cluster", "replace", &id]).await?;
             self.start(lost)?;
         }
@@ -367,8 +353,7 @@ impl Nemesis {
         let begun = Instant::now();
         loop {
             let mut command = self.brokers[0].command();
-            let addresses: Vec<&str> = self.brokers.iter().map(Broker::address).collect();
-            let Err(error) = succeed(command.args(words).env("TIDELOG_BOOTSTRAP", addresses.join(","))) else {
+            let Err(error) = succeed(command.args(words).env("TIDELOG_BOOTSTRAP", self.brokers.bootstrap())) else {
                 return Ok(());
             };
             within(begun, &error.to_string())?;
@@ -399,12 +384,12 @@ impl Nemesis {
     }
 
     fn restore_power(&mut self, victim: usize) -> io::Result<()> {
-        self.brokers[victim].kill()?;
+        self.brokers[victim].kill();
         self.disks[victim].restore_power()
     }
 
     fn id(&self, broker: usize) -> BrokerId {
-        BrokerId::new(self.brokers[broker].id)
+        BrokerId::new(self.brokers[broker].id())
     }
 
     fn ids_but(&self, victim: usize) -> Vec<BrokerId> {

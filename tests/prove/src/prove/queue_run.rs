@@ -59,7 +59,7 @@ impl QueueRun {
             lock_ms: if workers == Workers::Steady { 10_000 } else { 3_000 },
             // A busy machine can stall a process or a sync for more than a second.
             latency_max_ms: 2_000,
-            addresses: nemesis.addresses(),
+            addresses: nemesis.brokers.bootstrap_with_spares(),
             dial,
         };
         let queues = QueueClients::start(Clients { pause: clients.pause * 3, ..clients.clone() }, workload).await?;
@@ -87,5 +87,5 @@ impl QueueRun {
 /// Returns the index of a broker that leads a partition.
 async fn any_leader(queues: &QueueClients, nemesis: &Nemesis) -> usize {
     let leader = queues.any_leader().await.get();
-    nemesis.brokers.iter().position(|broker| broker.id == leader).unwrap_or(0)
+    nemesis.brokers.iter().position(|broker| broker.id() == leader).unwrap_or(0)
 }

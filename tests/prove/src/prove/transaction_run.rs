@@ -60,7 +60,7 @@ impl TransactionRun {
             configs: &[("segment_ms", "10000"), ("cleanup_policy", "compact"), ("min_cleanable_dirty_ratio", "0.02")],
             timeout: Duration::from_secs(4),
             failure_interval: 50,
-            addresses: nemesis.addresses(),
+            addresses: nemesis.brokers.bootstrap_with_spares(),
             dial,
         };
         let mut running = TransactionClients::start(Clients { pause: PAUSE, ..clients.clone() }, workload).await?;

@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use tidelog_client::{BrokerId, Client, Credentials, Name, NewPassword, NewToken, Secret};
 use tidelog_prove::{Accounts, persist};
+use tidelog_testkit::Broker;
 use tokio::sync::Mutex;
 
 use super::Outcome;
 use crate::injection::Injection;
-use crate::process::{Broker, Launch};
+use crate::process::Launch;
 
 /// The config file of all brokers. It keeps more than the default, and less than a wrong clock is ahead.
 pub(super) const USUAL_CONFIG: &str = "[topic]\nretention_ms = \"30d\"\n";
@@ -57,9 +58,11 @@ impl Cluster {
         write_secret(&dir.join("cluster.key"))?;
         let mut machines: Vec<Machine> = Vec::new();
         for id in 1..=count {
-            let mut broker = launch.prepare(id, dir, dir.join(id.to_string()))?;
-            broker.join = machines.first().map(|first| first.broker.address().to_owned());
-            broker.environment.extend(variables.iter().cloned());
+            let mut broker = launch.prepare(id, dir, &dir.join(id.to_string()));
+            broker.set_join(machines.first().map_or("", |first| first.broker.address()));
+            for (name, value) in variables {
+                broker.set_variable(name, value);
+            }
             machines.push(Machine::start(broker, dir, drivers)?);
         }
         let bootstrap = machines.iter().map(|machine| machine.broker.address()).collect::<Vec<_>>().join(",");
@@ -78,7 +81,7 @@ impl Cluster {
     }
 
     pub(super) fn ids(&self) -> Vec<BrokerId> {
-        self.machines.iter().map(|machine| BrokerId::new(machine.broker.id)).collect()
+        self.machines.iter().map(|machine| BrokerId::new(machine.broker.id())).collect()
     }
 
     /// Returns the brokers, and any copies of them.
@@ -112,8 +115,8 @@ impl Cluster {
     pub(super) async fn recover(&mut self, accounts: &Accounts) -> Outcome {
         let admin = self.client.admin();
         for machine in &mut self.machines {
-            let id = BrokerId::new(machine.broker.id);
-            if machine.broker.has_ended() {
+            let id = BrokerId::new(machine.broker.id());
+            if machine.broker.has_exited() {
                 return Err(format!("broker {id} has exited").into());
             }
             persist(&format!("the recovery of broker {id}"), || admin.describe_broker(id)).await?;
@@ -137,20 +140,26 @@ impl Cluster {
 
 impl Machine {
     fn start(mut broker: Broker, dir: &Path, drivers: &Path) -> io::Result<Self> {
-        let shared_path = dir.join(format!("{}.machine", broker.id));
+        let shared_path = dir.join(format!("{}.machine", broker.id()));
         let mut shared = File::create(&shared_path)?;
         shared.write_all(&[0; 16])?;
-        let config = dir.join(format!("{}.toml", broker.id));
+        let config = dir.join(format!("{}.toml", broker.id()));
         fs::write(&config, USUAL_CONFIG)?;
-        broker.config = Some(config.clone());
-        broker.environment.extend([
-            ("LD_PRELOAD", drivers.join("machine.so").into()),
-            ("PROVE_MACHINE", shared_path.into()),
-            ("TIDELOG_ADMIN_PASSWORD_FILE", dir.join("admin.password").into()),
-            ("TIDELOG_CLUSTER_SECRET_FILE", dir.join("cluster.key").into()),
-        ]);
+        broker.set_config_file(Some(config.clone()));
+        broker.set_variable("LD_PRELOAD", drivers.join("machine.so"));
+        broker.set_variable("PROVE_MACHINE", shared_path);
+        broker.set_variable("TIDELOG_ADMIN_PASSWORD_FILE", dir.join("admin.password"));
+        broker.set_variable("TIDELOG_CLUSTER_SECRET_FILE", dir.join("cluster.key"));
         broker.start()?;
         Ok(Self { injection: None, broker, copy: None, shift_seconds: 0, error_seconds: 0, shared, config })
+    }
+
+    /// Copies the data directory as of one moment, and starts a second process on the copy at the spare address.
+    pub(super) fn start_copy(&mut self) -> io::Result<()> {
+        let id = self.broker.id();
+        let data_dir = self.broker.data_dir().with_extension("copy");
+        self.broker.copy_data(&data_dir)?;
+        self.copy.insert(self.broker.twin(id, &data_dir, &format!("{id}-copy.log"))).spawn()
     }
 
     pub(super) fn set_clock(&mut self, error_seconds: i64) -> io::Result<()> {
@@ -164,13 +173,13 @@ impl Machine {
 
     pub(super) fn restart_with_config(&mut self, config: Option<&str>) -> io::Result<()> {
         fs::write(&self.config, config.unwrap_or_default())?;
-        self.broker.config = config.map(|_| self.config.clone());
-        self.broker.respawn()
+        self.broker.set_config_file(config.map(|_| self.config.clone()));
+        self.broker.spawn()
     }
 
     pub(super) fn restart_with_reserve(&mut self, reserve_bytes: u64) -> io::Result<()> {
-        self.broker.environment.insert("TIDELOG_DISK_RESERVE_BYTES", reserve_bytes.to_string().into());
-        self.broker.respawn()
+        self.broker.set_variable("TIDELOG_DISK_RESERVE_BYTES", reserve_bytes.to_string());
+        self.broker.spawn()
     }
 }
 

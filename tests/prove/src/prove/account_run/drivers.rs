@@ -8,9 +8,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use tidelog_prove::Books;
-use tidelog_testkit::Process;
-
-use crate::process::succeed;
+use tidelog_testkit::{Process, succeed};
 
 /// A running client. Dropping it kills the process.
 pub(super) struct Driver {

@@ -9,12 +9,12 @@ use clap::ValueEnum;
 use futures_util::future::try_join_all;
 use tidelog_client::BrokerId;
 use tidelog_prove::{Accounts, persist};
+use tidelog_testkit::Broker;
 use tokio::time::sleep;
 
 use super::Outcome;
 use super::cluster::{Cluster, USUAL_CONFIG};
 use crate::injection::{Injection, Rule, Threads};
-use crate::process::Broker;
 
 /// The error of a wrong clock: more than the default retention of topics and of dead letters.
 const CLOCK_ERROR_SECONDS: i64 = 40 * 86_400;
@@ -135,7 +135,7 @@ impl Fault {
                 machine.injection = Some(Injection::attach(&machine.broker, &[rule], Threads::All).await?);
             }
             Kind::LowDisk => machine.restart_with_reserve(RESERVE_BYTES_MAX)?,
-            Kind::Copy => machine.copy = Some(machine.broker.start_copy()?),
+            Kind::Copy => machine.start_copy()?,
             Kind::Suspend => {
                 cluster.processes().try_for_each(Broker::pause)?;
                 sleep(SUSPEND_TIME).await;
@@ -144,14 +144,14 @@ impl Fault {
             }
             Kind::ClockSteps => cluster.shift_clocks(-STEP_SECONDS)?,
             Kind::NoConfig => machine.restart_with_config(None)?,
-            Kind::Kill => machine.broker.kill()?,
+            Kind::Kill => machine.broker.kill(),
             Kind::Pause => machine.broker.pause()?,
             Kind::OtherConfig => machine.restart_with_config(Some(OTHER_CONFIG))?,
             Kind::ClockAhead | Kind::ClockBehind => machine.set_clock(self.kind.clock_ahead_seconds())?,
             Kind::BootAhead | Kind::BootBehind => {
-                machine.broker.kill()?;
+                machine.broker.kill();
                 machine.set_clock(self.kind.clock_ahead_seconds())?;
-                machine.broker.respawn()?;
+                machine.broker.spawn()?;
             }
         }
         Ok(())
@@ -167,7 +167,7 @@ impl Fault {
             Kind::SlowDisks => cluster.machines.iter().try_for_each(|machine| machine.delay_syncs(0))?,
             Kind::FullDisk => machine.injection = None,
             Kind::LowDisk => machine.restart_with_reserve(0)?,
-            Kind::Kill => machine.broker.respawn()?,
+            Kind::Kill => machine.broker.spawn()?,
             Kind::Pause => machine.broker.resume()?,
             Kind::OtherConfig | Kind::NoConfig => machine.restart_with_config(Some(USUAL_CONFIG))?,
             Kind::ClockAhead | Kind::ClockBehind | Kind::BootAhead | Kind::BootBehind => machine.set_clock(0)?,

@@ -12,12 +12,13 @@ use std::{fs, io};
 use futures_util::future::try_join_all;
 use tidelog_client::Client;
 use tidelog_prove::{Account, Books, Direction, MirroredAccount};
+use tidelog_testkit::Broker;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::Outcome;
 use super::cluster::Cluster;
-use crate::process::{Broker, Launch};
+use crate::process::Launch;
 
 /// The delays of a forced promotion. With the short ones, it races with the start of a fault.
 const PROMOTION_DELAYS_MS: [u64; 6] = [0, 50, 500, 1_500, 3_000, 5_000];
@@ -46,8 +47,9 @@ impl Mirrors {
     /// Starts the other broker, and writes the files of both sources.
     pub(super) async fn start(launch: &Launch, cluster: &Cluster, books: &Arc<Books>, dir: &Path) -> Outcome<Self> {
         let id = u32::try_from(cluster.machines.len())? + 1;
-        let mut other = launch.prepare(id, dir, dir.join(id.to_string()))?;
-        other.environment.extend([variable(dir)?]);
+        let mut other = launch.prepare(id, dir, &dir.join(id.to_string()));
+        let (name, value) = variable(dir)?;
+        other.set_variable(name, value);
         other.start()?;
         let login = "user = \"admin\"\npassword_file = \"admin.password\"\n";
         fs::write(dir.join("outbound.toml"), format!("bootstrap = {:?}\n{login}", cluster.bootstrap))?;
@@ -87,8 +89,8 @@ impl Mirrors {
 
     /// Waits for the forced promotions, and audits their mirrors.
     pub(super) async fn close_forced(&mut self) -> Outcome {
-        if self.other.has_ended() {
-            return Err(format!("broker {} has exited", self.other.id).into());
+        if self.other.has_exited() {
+            return Err(format!("broker {} has exited", self.other.id()).into());
         }
         let promotions = std::mem::take(&mut self.promotions).join_all().await;
         let closed = promotions.into_iter().map(async |promoted| {

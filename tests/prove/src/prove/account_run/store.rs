@@ -173,7 +173,8 @@ fn compare(folder: &Path, replica: ReplicaDescription) -> Outcome<usize> {
 
 /// Describes a broker's replica of a partition.
 async fn describe(cluster: &Cluster, broker: BrokerId, topic: &str, partition: u32) -> Outcome<ReplicaDescription> {
-    let machine = cluster.machines.iter().find(|machine| machine.broker.id == broker.get()).ok_or("no such broker")?;
+    let machine =
+        cluster.machines.iter().find(|machine| machine.broker.id() == broker.get()).ok_or("no such broker")?;
     let mut client = AdminClient::new(connect(machine.broker.address().to_owned()).await?);
     let topics = vec![TopicRef::from(&TopicSelector::Name(TopicName::new(topic)?))];
     let mut request = tonic::Request::new(DescribeTopicsRequest { topics });

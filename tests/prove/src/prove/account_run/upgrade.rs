@@ -53,9 +53,9 @@ impl Run {
             let restarted = async {
                 let broker = &mut cluster.machines[place].broker;
                 broker.signal(if place == 1 { Signal::KILL } else { Signal::TERM })?;
-                until("the broker exits", async || broker.has_ended().then_some(())).await;
-                program.clone_into(&mut broker.program);
-                broker.respawn()?;
+                until("the broker exits", async || broker.has_exited().then_some(())).await;
+                broker.set_program(program);
+                broker.spawn()?;
                 cluster.recover(accounts).await?;
                 accounts.lead(&[id]).await;
                 sleep(STEP_TIME).await;

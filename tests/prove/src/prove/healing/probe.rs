@@ -18,11 +18,10 @@ use tidelog_proto::api::v1::{self, FetchRecordsRequest, TopicRef};
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::key_hash::partition_for_key;
 use tidelog_prove::{COORDINATOR_COUNT, COORDINATORS, PARTITIONS, Recorder, TOPIC};
+use tidelog_testkit::Broker;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
-
-use crate::process::Broker;
 
 /// How long one attempt to write and read a partition may take. Slow calls alone must not fail it.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,7 +59,7 @@ impl Probe {
     pub(super) fn new(client: Client, recorder: Arc<Recorder>, brokers: &[Broker]) -> Result<Self, Failure> {
         let channel = |broker: &Broker| {
             let endpoint = Endpoint::from_shared(format!("http://{}", broker.address()))?;
-            Ok((BrokerId::new(broker.id), endpoint.connect_lazy()))
+            Ok((BrokerId::new(broker.id()), endpoint.connect_lazy()))
         };
         Ok(Self {
             client,

@@ -22,7 +22,7 @@ use super::probe::Probe;
 use super::summary::Recovery;
 use crate::injection::{Injection, Threads};
 use crate::nemesis::{Fault, Nemesis};
-use crate::process::{Broker, Launch};
+use crate::process::Launch;
 
 /// How long a cluster may take to recover after a fault is lifted.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
@@ -76,8 +76,7 @@ impl Trial {
         let (history, begun) = (dir.join("history.jsonl"), Instant::now());
         let recorder = Arc::new(Recorder::create(&history, move || begun.elapsed())?);
         let probe = Probe::new(client.clone(), Arc::clone(&recorder), &brokers)?;
-        let addresses: Vec<&str> = brokers.iter().map(Broker::address).collect();
-        let health = Health::new(launch.program.clone(), addresses.join(","));
+        let health = Health::new(launch.program.clone(), brokers.bootstrap());
         let over = watch::Sender::new(false);
         let clients =
             Clients { recorder, client: client.clone(), connect: None, pause: CLIENT_PAUSE, over: over.subscribe() };
@@ -217,7 +216,7 @@ impl Trial {
 
     /// Fails if a broker has exited, or a client has received an error that no application can handle.
     async fn check_processes(&mut self) -> Result<(), Failure> {
-        if let Some(id) = self.nemesis.brokers.iter_mut().find_map(|broker| broker.has_ended().then_some(broker.id)) {
+        if let Some(id) = self.nemesis.brokers.exited() {
             return Err(format!("broker {id} exited").into());
         }
         match self.load.tasks.iter().position(JoinHandle::is_finished) {
