@@ -1,5 +1,5 @@
-//! Runs a release build of the broker (`tidelog serve`) as a child process, and runs other `tidelog` commands against
-//! that broker.
+//! Runs release builds of the broker (`tidelog serve`) as child processes, and runs other `tidelog` commands against
+//! those brokers.
 
 use std::env;
 use std::os::unix::process::CommandExt as _;
@@ -8,12 +8,15 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 use serde_json::Value;
-use tidelog_testkit::{BrokerProcess, serve, tidelog};
+use tidelog_testkit::{BrokerProcess, Cluster, Program, serve, tidelog};
 
 use crate::{Outcome, interrupt};
 
 /// The command that builds the executables needed by the benchmarks.
 const BUILD_COMMAND: &str = "cargo build --release -p tidelog -p tidelog-benches";
+
+/// The configs of all brokers.
+const CONFIGS: &str = "log=warn";
 
 /// The executable under test, if the command line names one.
 static CHOSEN: OnceLock<PathBuf> = OnceLock::new();
@@ -79,19 +82,41 @@ pub fn run_program(program: &Path, bootstrap: &str, arguments: &str) -> Outcome<
 /// # Errors
 /// If there is no release build of the broker, or it does not become ready in time.
 pub fn start(data_dir: &Path, configs: &[(&str, &str)]) -> Outcome<BrokerProcess> {
-    start_program(&program()?, None, data_dir, configs)
+    let mut command = serve(broker_command(&program()?), data_dir, CONFIGS);
+    command.envs(configs.iter().map(|(key, value)| (format!("TIDELOG_{}", key.to_uppercase()), value)));
+    Ok(BrokerProcess::start(&mut command)?)
 }
 
-/// Does the same as [`start`] with the executable `program`, into which it preloads `library`.
-pub(crate) fn start_program(
-    program: &Path,
-    library: Option<&Path>,
-    data_dir: &Path,
-    configs: &[(&str, &str)],
-) -> Outcome<BrokerProcess> {
-    let mut command = serve(command(program), data_dir, "log=warn");
-    command.envs(configs.iter().map(|(key, value)| (format!("TIDELOG_{}", key.to_uppercase()), value)));
-    command.envs(library.map(|library| ("LD_PRELOAD", library)));
+/// Starts three brokers of the executable under test, each with its own folder in `dir`.
+///
+/// # Errors
+/// If there is no release build of the broker, or a broker does not become ready in time.
+pub fn start_cluster(dir: &Path) -> Outcome<Cluster> {
+    let mut cluster = prepare_cluster(&program()?, dir, 3);
+    cluster.form()?;
+    Ok(cluster)
+}
+
+/// Prepares `count` brokers of the executable `program` on free ports. [`Cluster::form`] starts them.
+#[must_use]
+pub fn prepare_cluster(program: &Path, dir: &Path, count: usize) -> Cluster {
+    let program = Program { path: program.to_owned(), command: broker_command };
+    let mut cluster = Cluster::new(&program, dir, &vec!["127.0.0.1:0"; count]);
+    cluster.set_configs(CONFIGS);
+    // Warnings belong beside the figures that they may explain.
+    cluster.iter_mut().for_each(|broker| broker.set_log(None));
+    cluster
+}
+
+/// Returns the process ID of each running broker, which is also the ID of its process group.
+#[must_use]
+pub fn process_ids(cluster: &Cluster) -> Vec<u32> {
+    cluster.iter().filter_map(|broker| broker.pid().ok()).map(|pid| pid.as_raw_pid().cast_unsigned()).collect()
+}
+
+fn broker_command(program: &Path) -> Command {
+    let mut command = command(program);
     // In a process group of its own, Ctrl-C does not reach the broker. This program stops its children itself.
-    Ok(BrokerProcess::start(command.process_group(0))?)
+    command.process_group(0);
+    command
 }

@@ -2,7 +2,7 @@
 //!
 //! - [`json_lines`], [`batches`]: the test data
 //! - [`raw`]: the same work without Tidelog
-//! - [`broker_process`], [`cluster_process`], [`process_usage`], [`samples`], [`server_cost`]: broker processes
+//! - [`broker_process`], [`process_usage`], [`samples`], [`server_cost`]: broker processes
 //! - [`disk_writes`]: the requests and bytes that reach a disk
 //! - [`kernel_threads`]: the CPU time that the kernel spends in the background
 //! - [`stalls`]: the pauses of the machine itself
@@ -23,7 +23,6 @@ use criterion as _;
 
 pub mod batches;
 pub mod broker_process;
-pub mod cluster_process;
 pub mod disk_writes;
 pub mod interrupt;
 pub mod json_lines;

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use serde_json::Value;
-use tidelog_benches::cluster_process::ClusterProcess;
 use tidelog_benches::raw::{settle, wait_for_space};
 use tidelog_benches::report::{Bound, Section, Target};
 use tidelog_benches::rounds::{Column, Rounds, rows};
@@ -44,7 +43,7 @@ pub(crate) fn throughput(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcom
 
 /// Compares a single broker with a cluster of three brokers that all lead partitions.
 pub(crate) fn three_brokers(dir: &Path, tidelog: &Tidelog, scale: &Scale) -> Outcome<Section> {
-    let cluster = ClusterProcess::start(&dir.join("cluster"))?;
+    let cluster = broker_process::start_cluster(&dir.join("cluster"))?;
     let produce = |bootstrap: &str| -> Outcome<Vec<f64>> {
         settle(dir)?;
         let report = broker_process::run(bootstrap, &format!("bench produce {}", scale.load_time))?;

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tidelog_benches::cluster_process::ClusterProcess;
 use tidelog_benches::process_usage::ProcessUsage;
 use tidelog_benches::report::{Bound, Row, Section, Target};
 use tidelog_benches::spread::Spread;
@@ -65,7 +64,7 @@ async fn run(
 pub(crate) fn committing(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let (groups, partitions, seconds): (usize, usize, u64) = if is_quick { (20, 10, 1) } else { (1000, 100, 10) };
     let runtime = Builder::new_multi_thread().enable_all().build()?;
-    let mut cluster = ClusterProcess::start(dir)?;
+    let mut cluster = broker_process::start_cluster(dir)?;
     let bootstrap = cluster.bootstrap();
     broker_process::run(&bootstrap, &format!("topic create load --partitions {partitions}"))?;
     let connect = |_| runtime.block_on(Client::connect(bootstrap.as_str()));
@@ -122,7 +121,8 @@ pub(crate) fn committing(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let list = || runtime.block_on(clients[0].admin().list_groups());
     let listed = list()?;
     let restarting = Instant::now();
-    cluster.restart(0)?;
+    cluster.broker_mut(1).stop()?;
+    cluster.start(1)?;
     let restarted = restarting.elapsed().as_secs_f64();
     if list()?.len() != listed.len() {
         return Err("groups are missing after a restart".into());
@@ -159,14 +159,15 @@ pub(crate) fn idle(dir: &Path, is_quick: bool) -> Outcome<Section> {
     let (members, watched) = if is_quick { (5, Duration::from_secs(1)) } else { (100, Duration::from_secs(30)) };
     // Use one worker thread. The consumers mostly wait, and several threads would spend CPU time on waking each other.
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let cluster = ClusterProcess::start(dir)?;
+    let cluster = broker_process::start_cluster(dir)?;
     let bootstrap = cluster.bootstrap();
     broker_process::run(&bootstrap, &format!("topic create idle --partitions {members}"))?;
     // Returns the CPU time of idle brokers and clients, in percent of a core.
     let used = || -> Outcome<f64> {
         interrupt::check()?;
         thread::park_timeout(watched / 3);
-        let total = || Outcome::Ok(cluster.cpu_seconds()? + ProcessUsage::of(std::process::id())?.cpu_seconds);
+        let processes = [broker_process::process_ids(&cluster), vec![std::process::id()]].concat();
+        let total = || processes.iter().map(|pid| Ok(ProcessUsage::of(*pid)?.cpu_seconds)).sum::<Outcome<f64>>();
         let (started, before) = (Instant::now(), total()?);
         thread::park_timeout(watched);
         Ok(100.0 * (total()? - before) / started.elapsed().as_secs_f64())

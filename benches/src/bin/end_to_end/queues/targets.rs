@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tidelog_benches::Outcome;
-use tidelog_benches::cluster_process::ClusterProcess;
+use tidelog_benches::broker_process;
 use tidelog_benches::process_usage::ProcessUsage;
 use tidelog_benches::report::{Bound, Row, Section, Target};
 use tidelog_benches::rounds::Rounds;
@@ -70,7 +70,7 @@ pub(crate) fn measure(dir: &Path, scale: &Scale) -> Outcome<Section> {
 
 fn three_brokers(dir: &Path, scale: &Scale) -> Outcome<Vec<f64>> {
     let dir = tempfile::tempdir_in(dir)?;
-    let cluster = ClusterProcess::start(dir.path())?;
+    let cluster = broker_process::start_cluster(dir.path())?;
     let bootstrap = cluster.bootstrap();
     let [acks, _] = Runtime::new()?.block_on(async {
         loads::backlog(&Client::connect(&bootstrap).await?, 3, scale, |queue| Workers::start(&bootstrap, queue)).await

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use tidelog_benches::cluster_process::ClusterProcess;
 use tidelog_benches::raw::settle;
 use tidelog_benches::report::{Bound, Report, Target};
 use tidelog_benches::{Outcome, broker_process};
@@ -91,7 +90,8 @@ impl Load {
     /// Measures the load once on new brokers, which are then killed.
     fn turn(&self, program: &Path, dir: &Path, scale: &Scale) -> Outcome<Figures> {
         let data_dir = tempfile::tempdir_in(dir)?;
-        let cluster = ClusterProcess::start_program(program, data_dir.path(), self.brokers.try_into()?)?;
+        let mut cluster = broker_process::prepare_cluster(program, data_dir.path(), self.brokers.try_into()?);
+        cluster.form()?;
         let own = OwnClient::connect(program, cluster.bootstrap(), self.partitions)?;
         if !matches!(self.work, Work::Settle | Work::ToHandler) {
             own.create_topic(self.brokers, if self.work == Work::Unsynced { "interval" } else { "commit" })?;
@@ -103,7 +103,7 @@ impl Load {
         }
         settle(dir)?;
         let mut passes = 0;
-        Figures::measure(&cluster.process_groups(), scale.peer_seconds, |seconds| {
+        Figures::measure(&broker_process::process_ids(&cluster), scale.peer_seconds, |seconds| {
             passes += 1;
             self.pass(&own, &format!("queue-{passes}"), seconds)
         })

@@ -4,8 +4,7 @@
 use std::path::Path;
 
 use tempfile::TempDir;
-use tidelog_benches::Outcome;
-use tidelog_benches::cluster_process::ClusterProcess;
+use tidelog_benches::{Outcome, broker_process};
 use tidelog_testkit::Process;
 
 use super::disk::check_loaded;
@@ -19,7 +18,7 @@ pub(super) struct Cluster {
 }
 
 enum Servers {
-    Tidelog(ClusterProcess),
+    Tidelog(tidelog_testkit::Cluster),
     Peer(Process),
 }
 
@@ -38,7 +37,16 @@ impl Cluster {
     }
 
     fn start_tidelog(program: &Path, dir: TempDir, library: Option<&Path>, store: Option<&Path>) -> Outcome<Self> {
-        let brokers = ClusterProcess::start_with(program, library, store, dir.path(), REPLICAS.try_into()?)?;
+        let mut brokers = broker_process::prepare_cluster(program, dir.path(), REPLICAS.try_into()?);
+        for broker in brokers.iter_mut() {
+            if let Some(library) = library {
+                broker.set_variable("LD_PRELOAD", library);
+            }
+            if let Some(store) = store {
+                broker.set_variable("TIDELOG_TIER_URL", store);
+            }
+        }
+        brokers.form()?;
         Self { servers: Servers::Tidelog(brokers), _dir: dir }.checked(library)
     }
 
@@ -62,7 +70,7 @@ impl Cluster {
 
     pub(super) fn process_groups(&self) -> Vec<u32> {
         match &self.servers {
-            Servers::Tidelog(brokers) => brokers.process_groups(),
+            Servers::Tidelog(brokers) => broker_process::process_ids(brokers),
             Servers::Peer(servers) => vec![servers.0.id()],
         }
     }
