@@ -3,12 +3,10 @@
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tidelog_testkit::{BrokerProcess, Process};
-use tokio::net::TcpSocket;
 
 use crate::shell::Shell;
 
@@ -28,19 +26,6 @@ impl Deref for Broker {
     fn deref(&self) -> &Shell {
         &self.shell
     }
-}
-
-/// Returns addresses that no process is listening on. On Linux, a socket that does not listen stays bound to each, so
-/// that the system gives the port to no other test. A broker can still listen there.
-pub(crate) fn free_addresses<const N: usize>() -> [String; N] {
-    static RESERVED: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
-    let sockets = std::array::from_fn::<_, N, _>(|_| TcpSocket::new_v4().unwrap());
-    let addresses = sockets.each_ref().map(|socket| {
-        socket.set_reuseaddr(true).and_then(|()| socket.bind(([127, 0, 0, 1], 0).into())).unwrap();
-        socket.local_addr().unwrap().to_string()
-    });
-    RESERVED.lock().unwrap().extend(sockets.into_iter().filter(|_| cfg!(target_os = "linux")));
-    addresses
 }
 
 /// Builds a `tidelog serve` command. `configs` is a space-separated list of `key=value` pairs.

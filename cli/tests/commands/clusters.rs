@@ -5,9 +5,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
-use tidelog_testkit::{PATIENCE, poll};
+use tidelog_testkit::{PATIENCE, free_addresses, poll};
 
-use crate::broker::{Broker, free_addresses};
+use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::shell::{Run, Shell, run};
 

@@ -1,8 +1,9 @@
 //! Cluster addresses, and the errors that wrong addresses cause.
 
 use serde_json::json;
+use tidelog_testkit::free_addresses;
 
-use crate::broker::{Broker, free_addresses};
+use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::shell::{Run, Shell};
 

@@ -8,15 +8,14 @@ mod unrepaired;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use tidelog_proto::frame::{FRAME_HEADER_BYTES, FrameHeader};
 use tidelog_proto::segment_header::SEGMENT_HEADER_BYTES;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Broker, poll};
 
 use crate::dev_cluster::DevCluster;
 use crate::sample_log::{files, flip};
-use crate::shell::Shell;
+use crate::shell::{Shell, broker_program};
 
 const RECORDS: usize = 4000;
 
@@ -104,13 +103,11 @@ fn address_of(cluster: &DevCluster, broker: u32) -> String {
 }
 
 /// Starts a broker that is down, without waiting for it.
-fn start(cluster: &DevCluster, broker: u32) -> Process {
-    let line =
-        format!("serve --node-id {broker} --listen {} --http 127.0.0.1:0 --data-dir", address_of(cluster, broker));
-    let dir = dir_of(cluster, broker);
-    let log = fs::File::options().append(true).open(dir.with_extension("log")).unwrap();
-    let mut command = Shell::with("disk_reserve_bytes=0 alert_after_ms=1000").command(&line);
-    Process::spawn(command.arg(dir).stdout(Stdio::null()).stderr(log))
+fn start(cluster: &DevCluster, id: u32) -> Broker {
+    let mut broker = Broker::new(&broker_program(), id, &dir_of(cluster, id), &address_of(cluster, id));
+    broker.set_configs("alert_after_ms=1000");
+    broker.spawn().unwrap();
+    broker
 }
 
 /// Repeats a command until it succeeds, and returns its output.

@@ -15,9 +15,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidelog_testkit::{PATIENCE, within};
+use tidelog_testkit::{PATIENCE, free_addresses, within};
 
-use crate::broker::free_addresses;
 use crate::shell::Shell;
 
 /// A `tidelog dev` cluster with its own home directory. Its methods run commands against this cluster.

@@ -13,9 +13,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
-use tidelog_testkit::Process;
+use tidelog_testkit::{Process, free_addresses};
 
-use crate::broker::{Broker, free_addresses};
+use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::shell::{Run, run};
 

@@ -1,18 +1,16 @@
 //! Brokers whose configs differ only in their ID and address, as the pods of a StatefulSet do.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Cluster, free_addresses, poll};
 
-use crate::broker::free_addresses;
 use crate::http::get;
-use crate::shell::Shell;
+use crate::shell::{Shell, broker_program};
 
 struct EqualBrokers {
-    processes: [Option<Process>; 3],
-    addresses: [String; 3],
+    cluster: Cluster,
     http_addresses: [String; 3],
     configs: String,
     dir: TempDir,
@@ -20,34 +18,33 @@ struct EqualBrokers {
 
 impl EqualBrokers {
     fn new() -> Self {
-        let addresses = free_addresses();
-        let http_addresses = free_addresses();
-        let configs = format!("log=info rack= disk_reserve_bytes=0 join={}", addresses.join(","));
-        Self { processes: Default::default(), addresses, http_addresses, configs, dir: tempfile::tempdir().unwrap() }
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = Cluster::new(&broker_program(), dir.path(), &free_addresses::<3>());
+        let configs = format!("log=info rack= join={}", cluster.bootstrap());
+        Self { cluster, http_addresses: free_addresses(), configs, dir }
     }
 
-    fn path(&self, name: impl ToString) -> PathBuf {
-        self.dir.path().join(name.to_string())
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
     }
 
-    /// Starts a broker, and waits until its log has this text.
-    fn start(&mut self, id: usize, expected: &str) {
-        let address = &self.addresses[id - 1];
-        let http = &self.http_addresses[id - 1];
-        let data_dir = self.path(id);
-        let line = format!("serve --node-id {id} --listen {address} --http {http} --data-dir {}", data_dir.display());
-        let log = File::create(self.path(format!("{id}.log"))).unwrap();
-        let mut command = Shell::with(&self.configs).command(&line);
-        self.processes[id - 1] = Some(Process::spawn(command.stdout(log.try_clone().unwrap()).stderr(log)));
+    /// Starts a broker with an empty log, and waits until the log has this text.
+    fn start(&mut self, id: u32, expected: &str) {
+        let configs = format!("{} http_listen={}", self.configs, self.http_address(id));
+        let broker = self.cluster.broker_mut(id);
+        broker.kill();
+        fs::write(broker.data_dir().with_extension("log"), "").unwrap();
+        broker.set_configs(&configs);
+        // Unlike `Cluster::spawn`, this gives the broker no `--join` of its own.
+        broker.spawn().unwrap();
         self.await_log(id, expected);
     }
 
-    fn await_log(&self, id: usize, expected: &str) {
-        let log = self.path(format!("{id}.log"));
-        poll(expected, || fs::read_to_string(&log).unwrap().contains(expected).then_some(()));
+    fn await_log(&self, id: u32, expected: &str) {
+        poll(expected, || self.cluster.broker(id).log().contains(expected).then_some(()));
     }
 
-    fn start_all(&mut self, order: [usize; 3]) {
+    fn start_all(&mut self, order: [u32; 3]) {
         self.start(order[0], "waiting for a broker");
         self.start(order[1], "waiting for a broker");
         self.start(order[2], "broker started");
@@ -56,13 +53,12 @@ impl EqualBrokers {
         }
     }
 
-    fn lose_volume(&mut self, id: usize) {
-        self.processes[id - 1] = None;
-        fs::remove_dir_all(self.path(id)).unwrap();
+    fn http_address(&self, id: u32) -> &str {
+        &self.http_addresses[id as usize - 1]
     }
 
-    fn in_sync(&self, id: usize) -> (u16, String) {
-        get(&self.http_addresses[id - 1], "/health/in-sync", "localhost")
+    fn in_sync(&self, id: u32) -> (u16, String) {
+        get(self.http_address(id), "/health/in-sync", "localhost")
     }
 }
 
@@ -79,7 +75,7 @@ fn new_brokers_create_one_secured_cluster() {
 
     brokers.start_all([1, 3, 2]);
 
-    let settings = format!("bootstrap={} ca_file={ca}", brokers.addresses.join(","));
+    let settings = format!("bootstrap={} ca_file={ca}", brokers.cluster.bootstrap());
     let shell = Shell::with(&settings).in_home(brokers.dir.path());
     assert!(shell.run("topic list").stderr.contains("requires authentication"));
     let login = shell.run_with_input("login --user admin --password-stdin", fs::read(password).unwrap());
@@ -92,7 +88,7 @@ fn new_brokers_create_one_secured_cluster() {
 fn a_lost_volume_creates_no_second_cluster_and_is_not_in_sync_until_it_is_copied() {
     let mut brokers = EqualBrokers::new();
     brokers.start_all([3, 2, 1]);
-    let shell = Shell::at(&brokers.addresses[1]);
+    let shell = Shell::at(brokers.cluster.broker(2).address());
     shell.done("topic create orders -p 1 -r 3");
     shell.produce("orders --compression none", format!("{}\n", "x".repeat(10_000)).repeat(200));
     for id in 1..=3 {
@@ -100,8 +96,8 @@ fn a_lost_volume_creates_no_second_cluster_and_is_not_in_sync_until_it_is_copied
     }
 
     // The first broker has created the cluster. While the others are down, nothing shows it that this cluster exists.
-    brokers.lose_volume(1);
-    brokers.processes = Default::default();
+    brokers.cluster.broker_mut(1).lose_data().unwrap();
+    brokers.cluster.kill_all();
     brokers.start(1, "waiting for a broker");
     let configs = brokers.configs.clone();
     brokers.configs += " reassignment_rate_bytes=1024";
@@ -117,7 +113,6 @@ fn a_lost_volume_creates_no_second_cluster_and_is_not_in_sync_until_it_is_copied
 
     brokers.configs = configs;
     for id in [2, 3] {
-        brokers.processes[id - 1] = None;
         brokers.start(id, "broker started");
     }
     poll("the broker is in sync", || (brokers.in_sync(1).0 == 200).then_some(()));

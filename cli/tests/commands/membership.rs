@@ -1,23 +1,18 @@
 //! How brokers join their cluster: at new addresses, with an existing data directory, with a duplicate id.
 
-use std::fs::{self, File};
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::Path;
 use std::time::Instant;
 
-use rustix::process::Signal;
 use tempfile::TempDir;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Broker, free_addresses, poll};
 
-use crate::broker::free_addresses;
-use crate::shell::{Shell, run};
+use crate::shell::{Shell, broker_program, run};
 
-/// A running broker with its own log file. Its methods run commands against this broker.
+/// A running broker. Its methods run commands against this broker.
 struct Running {
-    process: Process,
+    broker: Broker,
     shell: Shell,
-    log: PathBuf,
 }
 
 impl Deref for Running {
@@ -38,18 +33,16 @@ fn start_on(data_dir: &Path, id: u32, address: &str, join: &str) -> Running {
 }
 
 fn start_with(configs: &str, data_dir: &Path, id: u32, address: &str, join: &str) -> Running {
-    let log = data_dir.with_extension("log");
-    let join = if join.is_empty() { String::new() } else { format!("--join {join}") };
-    let line = format!("serve --node-id {id} --listen {address} --http 127.0.0.1:0 {join} --data-dir");
-    let mut command = Shell::with(format!("disk_reserve_bytes=0 {configs}").trim_end()).command(&line);
-    let file = File::options().create(true).append(true).open(&log).unwrap();
-    let process = Process::spawn(command.arg(data_dir).stdout(Stdio::null()).stderr(file));
-    Running { process, shell: Shell::at(address), log }
+    let mut broker = Broker::new(&broker_program(), id, data_dir, address);
+    broker.set_configs(configs);
+    broker.set_join(join);
+    broker.spawn().unwrap();
+    Running { broker, shell: Shell::at(address) }
 }
 
 impl Running {
     fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap()
+        self.broker.log()
     }
 
     fn wait_until_it_serves(&self) {
@@ -62,8 +55,7 @@ impl Running {
     }
 
     fn end(mut self) {
-        self.process.signal(Signal::TERM);
-        assert_eq!(self.process.wait(), 0, "{}", self.log());
+        self.broker.stop().unwrap_or_else(|error| panic!("{error}: {}", self.log()));
     }
 }
 
@@ -125,7 +117,7 @@ fn a_broker_that_was_started_alone_joins_if_it_has_no_topics() {
     first.wait_until_healthy(2);
     assert!(second.log().contains("to join the one given by --join"), "{}", second.log());
     let mut third = start(&dir, 3, three, one);
-    assert_eq!(third.process.wait(), 1);
+    assert_eq!(third.broker.wait().unwrap().code(), Some(1));
     let log = third.log();
     let refused = log.lines().last().unwrap();
     assert!(refused.contains("the data directory holds topics of cluster"), "{log}");
@@ -146,7 +138,7 @@ fn a_broker_with_a_duplicate_id_does_not_start() {
     let late = dir.path().join("late");
     for (id, taken_by, join) in [(1, one, one), (2, two, one), (1, one, two)] {
         let mut late = start_on(&late, id, three, join);
-        assert_eq!(late.process.wait(), 1);
+        assert_eq!(late.broker.wait().unwrap().code(), Some(1));
         let expected = format!("broker ID {id} is taken by {taken_by}; set another --node-id");
         assert!(late.log().contains(&expected), "{}", late.log());
     }

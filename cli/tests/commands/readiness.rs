@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tidelog_client::{Client, Record};
-use tidelog_testkit::{not_run, poll};
+use tidelog_testkit::{free_addresses, not_run, poll};
 
-use crate::broker::{Broker, free_addresses};
+use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
 use crate::http::get;
 use crate::shell::Shell;

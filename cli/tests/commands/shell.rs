@@ -8,11 +8,23 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tidelog_testkit::{Process, configure, tidelog};
+use tidelog_testkit::{Process, Program, configure, tidelog};
 
 /// Returns the program under test: that of this build, unless `TESTED_TIDELOG` names another, such as a release.
 pub(crate) fn program() -> std::path::PathBuf {
     std::env::var_os("TESTED_TIDELOG").unwrap_or_else(|| env!("CARGO_BIN_EXE_tidelog").into()).into()
+}
+
+/// Returns the program under test for the brokers of the test kit, which runs it as [`Shell::command`] does.
+pub(crate) fn broker_program() -> Program {
+    Program { path: program(), command: isolated }
+}
+
+/// Returns a command that finds neither the settings nor the files of the user who runs the tests.
+fn isolated(program: &Path) -> Command {
+    let mut command = tidelog(program);
+    command.env_remove("HOME").env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME");
+    command
 }
 
 /// Starts the warning of a debug build, which a [`Run`] leaves out.
@@ -90,7 +102,7 @@ impl Shell {
     /// Builds a `tidelog` command from `line`, without inheriting the test's own Tidelog settings. In `line`, put
     /// single quotes around an argument with spaces.
     pub(crate) fn command(&self, line: &str) -> Command {
-        let mut command = tidelog(program());
+        let mut command = isolated(&program());
         for (number, part) in line.split('\'').enumerate() {
             match number % 2 {
                 0 => command.args(part.split_whitespace()),
@@ -98,7 +110,6 @@ impl Shell {
             };
         }
         command.args(self.bootstrap.iter().flat_map(|address| ["--bootstrap", address.as_str()]));
-        command.env_remove("HOME").env_remove("XDG_CONFIG_HOME").env_remove("XDG_STATE_HOME");
         // A child would otherwise write its warnings between the results of the tests.
         command.stderr(Stdio::piped());
         configure(command.envs(self.home.iter().map(|home| ("HOME", home))), &self.settings);

@@ -6,10 +6,10 @@ use std::{fs, thread};
 
 use serde_json::json;
 use tempfile::TempDir;
-use tidelog_testkit::poll;
+use tidelog_testkit::{free_addresses, poll};
 
 use super::{encoded, fetch, search};
-use crate::broker::{Broker, free_addresses, serve};
+use crate::broker::{Broker, serve};
 use crate::http::{post, text};
 use crate::shell::Shell;
 

@@ -4,17 +4,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::Signal;
 use tidelog_client::{BrokerId, Client};
-use tidelog_testkit::{Process, poll, within};
+use tidelog_testkit::{Broker, poll, within};
 
-use super::{address_of, copy_dir, dir_of, eventually, log_of, start, wait_for_alert};
+use super::{address_of, dir_of, eventually, log_of, start, wait_for_alert};
 use crate::dev_cluster::DevCluster;
 use crate::sample_log::files;
 use crate::shell::Shell;
 
 /// Creates the topic `t` on three brokers, of which the test controls the last two.
-fn three_brokers() -> (DevCluster, [Process; 2]) {
+fn three_brokers() -> (DevCluster, [Broker; 2]) {
     let cluster = DevCluster::up(3);
     cluster.done("topic create t -p 1 -r 3");
     cluster.done("produce t --value first");
@@ -28,18 +27,14 @@ fn three_brokers() -> (DevCluster, [Process; 2]) {
 }
 
 /// Copies the directory of broker 3 as of one moment.
-fn snapshot(cluster: &DevCluster, third: &Process) -> PathBuf {
+fn snapshot(cluster: &DevCluster, third: &Broker) -> PathBuf {
     let copy = cluster.home.path().join("snapshot");
-    third.signal(Signal::STOP);
-    let pid = rustix::process::Pid::from_child(&third.0);
-    rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).unwrap();
-    copy_dir(&dir_of(cluster, 3), &copy);
-    third.signal(Signal::CONT);
+    third.copy_data(&copy).unwrap();
     copy
 }
 
 /// Writes records to brokers 1 and 3, kills both, and restores broker 3.
-fn write_and_restore(cluster: &DevCluster, third: Process, copy: &Path) {
+fn write_and_restore(cluster: &DevCluster, third: Broker, copy: &Path) {
     for number in 0..5 {
         cluster.done(&format!("produce t -z none --value acknowledged-{number}"));
     }
@@ -55,12 +50,11 @@ fn a_broker_from_a_snapshot_is_rejected_by_one_that_has_seen_it_later() {
     let (cluster, [mut second, third]) = three_brokers();
     let copy = snapshot(&cluster, &third);
     cluster.wait_until_healthy();
-    second.signal(Signal::TERM);
-    assert_eq!(second.wait(), 0);
+    second.stop().unwrap();
     write_and_restore(&cluster, third, &copy);
 
     let _second = start(&cluster, 2);
-    assert_eq!(start(&cluster, 3).wait(), 1);
+    assert_eq!(start(&cluster, 3).wait().unwrap().code(), Some(1));
     assert!(log_of(&cluster, 3).contains("is an older copy"));
     assert!(log_of(&cluster, 3).contains("tidelog cluster fork"));
     let _first = start(&cluster, 1);
@@ -116,11 +110,9 @@ fn a_replica_that_a_restored_majority_has_moved_away_is_kept() {
 }
 
 /// Waits until a broker has dealt with its moved replica in `dir`, and returns the records that it has kept.
-fn kept_records(dir: &Path, broker: &mut Process) -> String {
+fn kept_records(dir: &Path, broker: &mut Broker) -> String {
     // If its metadata are in conflict, the broker stops, and leaves the replica in place.
-    poll("the broker has dealt with the replica", || {
-        (!dir.exists() || broker.0.try_wait().unwrap().is_some()).then_some(())
-    });
+    poll("the broker has dealt with the replica", || (!dir.exists() || broker.has_exited()).then_some(()));
     stored_records(dir)
 }
 
@@ -176,7 +168,7 @@ fn begin_move(cluster: &DevCluster, brokers: [u32; 3]) {
 }
 
 /// Pauses broker 2 with the only copy of a record, and moves its replica away. Returns the brokers in order.
-fn move_the_last_copy_away() -> (DevCluster, [Process; 3]) {
+fn move_the_last_copy_away() -> (DevCluster, [Broker; 3]) {
     let (cluster, [second, third]) = three_brokers();
     eventually(&cluster, "cluster transfer-leader t/0 3");
     cluster.done("dev kill 1");
@@ -188,7 +180,7 @@ fn move_the_last_copy_away() -> (DevCluster, [Process; 3]) {
     eventually(&third_shell, "topic alter t -c retention_ms=none");
     let copy = snapshot(&cluster, &third);
     third_shell.done("produce t -z none --value acknowledged");
-    second.signal(Signal::STOP);
+    second.pause().unwrap();
     drop(third);
     fs::remove_dir_all(dir_of(&cluster, 3)).unwrap();
     fs::rename(copy, dir_of(&cluster, 3)).unwrap();
@@ -205,7 +197,7 @@ fn move_the_last_copy_away() -> (DevCluster, [Process; 3]) {
 fn a_moved_replica_with_records_that_the_others_lack_is_kept() {
     let (cluster, [_first, mut second, _third]) = move_the_last_copy_away();
     let dir = cluster.log_dir(2, 0);
-    second.signal(Signal::CONT);
+    second.resume().unwrap();
     assert!(kept_records(&dir, &mut second).contains("acknowledged"));
 }
 
@@ -216,10 +208,10 @@ fn a_replica_that_is_moved_away_and_back_keeps_records_that_the_others_lack() {
     let (cluster, [_first, mut second, _third]) = move_the_last_copy_away();
     let dir = cluster.log_dir(2, 0);
     begin_move(&cluster, [3, 1, 2]);
-    second.signal(Signal::CONT);
+    second.resume().unwrap();
     poll("the broker has kept the old files for good, or has deleted them", || {
         let log = log_of(&cluster, 2);
-        let is_fenced = second.0.try_wait().unwrap().is_some();
+        let is_fenced = second.has_exited();
         (is_fenced || log.contains("may have the last copy") || log.contains("old files deleted")).then_some(())
     });
     assert!(stored_records(&dir).contains("acknowledged"));
@@ -275,7 +267,7 @@ fn a_failed_leader_that_was_moved_away_keeps_only_its_unacknowledged_records() {
         cluster.wait_until_healthy();
         eventually(&first, "cluster transfer-leader t/0 1");
         first.done("produce t -z none --value committed");
-        followers.iter().for_each(|follower| follower.signal(Signal::STOP));
+        followers.iter().for_each(|follower| follower.pause().unwrap());
         let _producer = first.spawn("produce t -z none --value unanswered");
         // The leader rejects the record if it has noticed the pause by then.
         within(Duration::from_secs(5), || stored_records(&dir).contains("unanswered").then_some(()))?;
@@ -303,7 +295,7 @@ fn lost_brokers_that_return_after_a_forced_recovery_are_fenced() {
 
     let _first = start(&cluster, 1);
     for (broker, mut process) in (2..).zip(lost) {
-        assert_eq!(process.wait(), 1);
+        assert_eq!(process.wait().unwrap().code(), Some(1));
         assert!(log_of(&cluster, broker).contains("start it again with the same directory"));
     }
     let first = Shell::at(&address_of(&cluster, 1));
@@ -331,7 +323,7 @@ fn a_founder_that_is_ahead_of_a_forced_recovery_rejoins_with_its_partitions() {
     cluster.done(&recover(2, "--accept-loss"));
 
     let _second = start(&cluster, 2);
-    assert_eq!(start(&cluster, 1).wait(), 1);
+    assert_eq!(start(&cluster, 1).wait().unwrap().code(), Some(1));
     let _first = start(&cluster, 1);
     let first = Shell::at(&address_of(&cluster, 1));
     assert_eq!(eventually(&first, "consume t -o :end"), "first\n");

@@ -2,10 +2,9 @@
 
 use std::fs;
 
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Process, free_addresses, poll};
 
 use super::{DevCluster, free_first_port};
-use crate::broker::free_addresses;
 
 #[track_caller]
 fn reaches_states(cluster: &DevCluster, expected: &[&str]) {

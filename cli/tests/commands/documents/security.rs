@@ -8,10 +8,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Process, free_addresses, poll};
 
 use super::{User, commands, document, examples, shell_lines, tutorial};
-use crate::broker::free_addresses;
 use crate::shell::Run;
 
 /// The section of the operations manual that starts with an open cluster.

@@ -5,10 +5,9 @@ use std::process::Command;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
-use tidelog_testkit::poll;
+use tidelog_testkit::{free_addresses, poll};
 
 use super::{await_end, await_problem, described, promote, two_clusters};
-use crate::broker::free_addresses;
 use crate::http::get;
 use crate::topics::config;
 

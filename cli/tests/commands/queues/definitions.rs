@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::broker::{Broker, free_addresses};
+use tidelog_testkit::free_addresses;
+
+use crate::broker::Broker;
 use crate::shell::{Run, Shell};
 
 #[test]

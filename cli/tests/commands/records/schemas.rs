@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use serde_json::{Value, json};
+use tidelog_testkit::free_addresses;
 
-use crate::broker::{Broker, free_addresses};
+use crate::broker::Broker;
 
 const MEALS: &str = "{\"dish\":\"soup\",\"amount\":1500}\n{\"dish\":\"tea\",\"amount\":3}\n";
 const SOUP: &str = "{\"dish\":\"soup\",\"amount\":1500}\n";

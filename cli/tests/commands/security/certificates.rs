@@ -9,10 +9,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidelog_testkit::{Process, lacks_tool, poll};
+use tidelog_testkit::{Process, free_addresses, lacks_tool, poll};
 
 use super::{logged_in, private, secured_in};
-use crate::broker::{Broker, free_addresses, serve};
+use crate::broker::{Broker, serve};
 use crate::shell::{Run, Shell};
 
 const EC: &str = "ec -pkeyopt ec_paramgen_curve:P-256";

@@ -8,10 +8,10 @@ use std::{fs, thread};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidelog_testkit::{Process, poll};
+use tidelog_testkit::{Process, free_addresses, poll};
 
 use super::{private, secured, token};
-use crate::broker::{Broker, free_addresses, serve};
+use crate::broker::{Broker, serve};
 use crate::http::ask;
 use crate::shell::Run;
 

@@ -5,9 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use rustix::process::Signal;
+use tidelog_testkit::free_addresses;
 
 use super::{PASSWORD, private, secured, token};
-use crate::broker::{Broker, free_addresses, serve};
+use crate::broker::{Broker, serve};
 use crate::bundles::unpack;
 use crate::http::{ask, post};
 use crate::shell::Run;

@@ -134,7 +134,7 @@ impl Application {
 pub(super) fn publish(site: &Site, token: &str, key: &str) {
     let arguments = [b"\0\0\x0aamq.direct\x01", key.as_bytes(), b"\0"].concat();
     let confirm_select = (85, 10, &b"\0"[..]);
-    let mut connection = send_with_token(&site.addresses[0], token, &[confirm_select, (60, 40, &arguments)]);
+    let mut connection = send_with_token(site.address(), token, &[confirm_select, (60, 40, &arguments)]);
     connection.write_all(EMPTY_CONTENT).unwrap();
     await_answer(connection, &BASIC_ACK);
 }

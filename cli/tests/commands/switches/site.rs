@@ -1,28 +1,24 @@
 //! A cluster whose brokers can be killed, and come back at the same addresses.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::rc::Rc;
 
 use fastrand::Rng;
-use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use tempfile::TempDir;
-use tidelog_testkit::{Process, poll, within};
+use tidelog_testkit::{Broker, Cluster, free_addresses, poll, within};
 
-use crate::broker::{free_addresses, serve};
 use crate::mirrors::Sources;
 use crate::security::{PASSWORD, private};
-use crate::shell::{Run, Shell};
+use crate::shell::{Run, Shell, broker_program};
 
 pub(super) struct Site {
     pub(super) name: &'static str,
     pub(super) admin: Shell,
-    pub(super) addresses: Vec<String>,
     pub(super) has_logins: bool,
-    /// Further configs for the next start.
+    /// Further configs for the next [`Site::restart`].
     pub(super) configs: &'static str,
-    brokers: Vec<Process>,
+    brokers: Cluster,
     sources: Rc<Sources>,
     dir: TempDir,
 }
@@ -33,18 +29,10 @@ impl Site {
         let sources = Rc::new(Sources::new());
         ["east", "west"].map(|name| {
             let dir = TempDir::new().unwrap();
-            let addresses = free_addresses::<3>()[..if has_logins { 1 } else { 3 }].to_vec();
-            let admin = Shell::with(&format!("bootstrap={}", addresses.join(","))).in_home(dir.path());
-            let mut site = Self {
-                name,
-                admin,
-                addresses,
-                has_logins,
-                configs: "",
-                brokers: Vec::new(),
-                sources: Rc::clone(&sources),
-                dir,
-            };
+            let addresses = &free_addresses::<3>()[..if has_logins { 1 } else { 3 }];
+            let brokers = Cluster::new(&broker_program(), dir.path(), addresses);
+            let admin = Shell::with(&format!("bootstrap={}", brokers.bootstrap())).in_home(dir.path());
+            let mut site = Self { name, admin, has_logins, configs: "", brokers, sources: Rc::clone(&sources), dir };
             site.restart();
             site.offer_as_source();
             site
@@ -57,12 +45,23 @@ impl Site {
         let mut last = None;
         within(tidelog_testkit::PATIENCE, || (last.insert(self.admin.run(line)).code == 0).then_some(()));
         let run = last.unwrap();
-        assert_eq!(run.code, 0, "{}: {line}: {run:?}\n{}", self.name, fs::read_to_string(self.path("log")).unwrap());
+        assert_eq!(
+            run.code,
+            0,
+            "{}: {line}: {run:?}\n{}",
+            self.name,
+            self.brokers.iter().map(Broker::log).collect::<String>()
+        );
         run
     }
 
+    /// Returns the address of the first broker.
+    pub(super) fn address(&self) -> &str {
+        self.brokers.broker(1).address()
+    }
+
     pub(super) fn with_token(&self, token: &str) -> Shell {
-        Shell::with(&format!("bootstrap={} token={token}", self.addresses.join(",")))
+        Shell::with(&format!("bootstrap={} token={token}", self.brokers.bootstrap()))
     }
 
     pub(super) fn topics(&self) -> Vec<String> {
@@ -80,44 +79,40 @@ impl Site {
 
     /// Stops the brokers, and removes the store, so that another can take its place.
     pub(super) fn new_store(&mut self) -> PathBuf {
-        self.brokers.clear();
+        self.brokers.kill_all();
         fs::remove_dir_all(self.store()).unwrap();
         self.store()
     }
 
     pub(super) fn kill_one(&mut self, random: &mut Rng) {
-        let number = random.usize(..self.brokers.len());
-        drop(self.brokers.remove(number));
-        self.brokers.insert(number, self.start(number));
+        let id = self.brokers[random.usize(..self.brokers.len())].id();
+        self.brokers.spawn(id).unwrap();
     }
 
     /// Stops all brokers at one moment, as a lost data center does.
     pub(super) fn pause(&self) {
-        for broker in &self.brokers {
-            broker.signal(Signal::STOP);
-            waitpid(Some(Pid::from_child(&broker.0)), WaitOptions::UNTRACED).unwrap();
-        }
+        self.brokers.iter().try_for_each(Broker::pause).unwrap();
     }
 
     pub(super) fn resume(&self) {
-        self.brokers.iter().for_each(|broker| broker.signal(Signal::CONT));
+        self.brokers.iter().try_for_each(Broker::resume).unwrap();
     }
 
     pub(super) fn restart(&mut self) {
-        self.brokers = (0..self.addresses.len()).map(|number| self.start(number)).collect();
+        let configs = self.all_configs();
+        self.brokers.set_configs(&configs);
+        self.brokers.spawn_all().unwrap();
         if self.has_logins {
             let login = || self.admin.run_with_input("login --user admin --password-stdin", PASSWORD);
             poll("the admin logs in", || (login().code == 0).then_some(()));
         }
         let members = || self.admin.run("cluster members --output json").objects_of("member").len();
-        poll("all brokers have joined", || (members() == self.addresses.len()).then_some(()));
+        poll("all brokers have joined", || (members() == self.brokers.len()).then_some(()));
     }
 
-    fn start(&self, number: usize) -> Process {
+    fn all_configs(&self) -> String {
         let mut configs = format!(
-            "node_id={} listen={} {} tier_url={} tier_save_interval_ms=500 cleanup_interval_ms=200 {}",
-            number + 1,
-            self.addresses[number],
+            "log=warn {} tier_url={} tier_save_interval_ms=500 cleanup_interval_ms=200 {}",
             self.sources.config(),
             self.store().display(),
             self.configs
@@ -125,20 +120,16 @@ impl Site {
         if self.has_logins {
             configs += &format!(" tls=optional admin_password_file={}", private(self.dir.path(), "password", PASSWORD));
         }
-        let data_dir = self.dir.path().join(number.to_string());
-        let mut command = serve(&data_dir, &configs);
-        if self.addresses.len() > 1 && (number > 0 || data_dir.exists()) {
-            command.args(["--join", &self.addresses.join(",")]);
-        }
-        let log = File::options().append(true).create(true).open(self.path("log")).unwrap();
-        Process::spawn(command.stdout(Stdio::null()).stderr(log))
+        configs
     }
 
     fn offer_as_source(&self) {
         let sources = self.sources.0.path();
-        let mut file = format!("bootstrap = {:?}\n", self.addresses.join(","));
+        let mut file = format!("bootstrap = {:?}\n", self.brokers.bootstrap());
         if self.has_logins {
-            let ca = crate::shell::run(&format!("cluster ca --data-dir {}", self.path("0"))).stdout;
+            let ca =
+                crate::shell::run(&format!("cluster ca --data-dir {}", self.brokers.broker(1).data_dir().display()))
+                    .stdout;
             let ca_file = private(sources, &format!("{}.pem", self.name), ca);
             file += &format!("tls_ca_file = {ca_file:?}\nuser = 'admin'\npassword = {PASSWORD:?}");
         }

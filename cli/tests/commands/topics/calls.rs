@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-use tidelog_testkit::poll;
+use tidelog_testkit::{free_addresses, poll};
 
-use crate::broker::{Broker, free_addresses};
+use crate::broker::Broker;
 use crate::shell::Shell;
 
 /// Forwards what a client sends over HTTP/2, and counts its calls. Each starts with a HEADERS frame.
