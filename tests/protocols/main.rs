@@ -3,8 +3,8 @@
 #![forbid(unsafe_code)]
 
 mod amqp;
-#[path = "../src/broker_log.rs"]
-mod broker_log;
+#[path = "../src/brokers.rs"]
+mod brokers;
 mod http;
 mod kafka;
 mod tier;

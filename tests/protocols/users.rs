@@ -12,6 +12,8 @@ use tidelog_raft::metadata::security::{SecurityCommand, Token};
 use tidelog_server::TestCluster;
 use tokio::time::{Instant, sleep};
 
+use crate::brokers::start_cluster_in;
+
 /// How long a test waits for any one result.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -35,7 +37,7 @@ impl Users for TestCluster {
         let (_, file) = NamedTempFile::new_in(dir).unwrap().keep().unwrap();
         std::fs::write(&file, "0123456789abcdef".repeat(4)).unwrap();
         let configs = ["admin_password_file", "cluster_secret_file"].map(|key| (key, file.to_str().unwrap()));
-        let brokers = Self::start_in(dir, count, &configs).await.unwrap();
+        let brokers = start_cluster_in(dir, count, &configs).await;
         brokers.change(SecurityCommand::CreateUser { name: ana(), roles: [].into(), verifiers: Vec::new() }).await;
         let tokens = [brokers.token("admin").await.1, brokers.token("ana").await.1];
         (brokers, tokens)

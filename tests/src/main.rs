@@ -4,7 +4,7 @@
 
 #![forbid(unsafe_code)]
 
-mod broker_log;
+mod brokers;
 #[path = "../compat/client_api.rs"]
 #[rustfmt::skip]
 mod client_api;

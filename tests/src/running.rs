@@ -1,14 +1,14 @@
 //! Runs a broker with real sockets and a real disk. Also has the steps that many tests share.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use tempfile::TempDir;
 use tidelog_client::{Client, ConsumedRecord, Consumer, IsolationLevel, NewTopic, OffsetSpec, Position, Record};
-use tidelog_server::config::Settings;
-use tidelog_server::{Broker, BrokerError};
-use tokio::time::{sleep, timeout};
+use tidelog_server::{Broker, Platform};
+use tokio::time::timeout;
+
+use crate::brokers::start_broker;
 
 /// Timeout of each step.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ impl Running {
     /// Starts a broker on free ports, with some configs.
     pub(crate) async fn start(configs: &[(&str, &str)]) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let broker = start_at(&dir, "127.0.0.1:0", configs).await;
+        let broker = start_broker(&Platform::default(), &dir.path().join("data"), configs).await;
         Self { broker, dir }
     }
 
@@ -44,30 +44,12 @@ impl Running {
         let Self { broker, dir } = self;
         let address = broker.address().to_string();
         broker.stop().await.expect("a clean shutdown");
-        Self { broker: start_at(&dir, &address, &[]).await, dir }
+        let broker = start_broker(&Platform::default(), &dir.path().join("data"), &[("listen", &address)]).await;
+        Self { broker, dir }
     }
 
     pub(crate) async fn stop(self) {
         self.broker.stop().await.expect("a clean shutdown");
-    }
-}
-
-async fn start_at(dir: &TempDir, listen: &str, configs: &[(&str, &str)]) -> Broker {
-    crate::broker_log::capture();
-    let mut settings = Settings::default();
-    let path = dir.path().join("data").display().to_string();
-    let own = [("data_dir", path.as_str()), ("listen", listen), ("http_listen", "127.0.0.1:0")];
-    for (key, value) in own.iter().chain(&[("disk_reserve_bytes", "0")]).chain(configs) {
-        settings.set_flag(key, value).expect("the config exists");
-    }
-    loop {
-        match Broker::start(&settings).await {
-            // While the broker is down, an unrelated outgoing connection may briefly take the broker's port.
-            Err(BrokerError::Bind(bind)) if bind.error.kind() == ErrorKind::AddrInUse => {
-                sleep(Duration::from_millis(20)).await;
-            }
-            started => return started.expect("the broker starts"),
-        }
     }
 }
 

@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::client::Client;
+use crate::brokers::start_cluster_in;
 use crate::users::{ALL, Users as _};
 
 /// How the entry of a connection starts in `__amqp`.
@@ -42,8 +43,7 @@ impl Cluster {
     }
 
     pub(super) async fn start_in(dir: TempDir, count: u32, configs: &[(&str, &str)]) -> Self {
-        crate::broker_log::capture();
-        let brokers = TestCluster::start_in(dir.path(), count, configs).await.unwrap();
+        let brokers = start_cluster_in(dir.path(), count, configs).await;
         Self { brokers, admin: String::new(), ana: String::new(), _dir: dir }
     }
 

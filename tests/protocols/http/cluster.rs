@@ -5,6 +5,7 @@ use tidelog_client::{Client, Credentials, NewTopic, Queue};
 use tidelog_server::{Broker, TestCluster};
 
 use super::client::Caller;
+use crate::brokers::start_cluster_in;
 use crate::users::{ALL, Users as _, until};
 
 pub(super) struct Cluster {
@@ -17,8 +18,7 @@ impl Cluster {
     /// Returns an open cluster, and a caller of broker 1.
     pub(super) async fn start(count: u32, configs: &[(&str, &str)]) -> (Self, Caller) {
         let dir = tempfile::tempdir().unwrap();
-        crate::broker_log::capture();
-        let brokers = TestCluster::start_in(dir.path(), count, configs).await.unwrap();
+        let brokers = start_cluster_in(dir.path(), count, configs).await;
         let cluster = Self { native: Client::connect(brokers.bootstrap()).await.unwrap(), brokers, _dir: dir };
         cluster.create(NewTopic::new("t").partitions(count)).await;
         let http = cluster.at(1);

@@ -15,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client::{Client, PATIENCE, batch, create, errors, produce, start};
 use super::configs::{alter, describe};
+use crate::brokers::start_cluster;
 
 /// Allows `User:ana` to read a topic.
 pub(super) fn acl(name: &str, resource_pattern_type: i8) -> create_acls::AclCreation {
@@ -166,8 +167,7 @@ pub(super) async fn replicas(client: &mut Client) -> Vec<Vec<i32>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_place_and_move_replicas() {
     use alter_partition_reassignments::{ReassignablePartition, ReassignableTopic};
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start(3).await.unwrap();
+    let mut cluster = start_cluster(3).await;
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     let invalid: [&[(i32, &[i32])]; 5] =
         [&[(0, &[9])], &[(0, &[-1])], &[(0, &[1, 1])], &[(0, &[1]), (2, &[1])], &[(0, &[1]), (1, &[1, 2])]];
@@ -240,8 +240,7 @@ async fn lead(cluster: &TestCluster, client: &mut Client, wanted: [u32; 3]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_broker_returns_partitions_to_their_preferred_leaders() {
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start(3).await.unwrap();
+    let mut cluster = start_cluster(3).await;
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     client.call(assigned("t", &[(0, &[3, 1, 2]), (1, &[3, 2, 1]), (2, &[1, 2, 3])])).await;
     timeout(PATIENCE, lead(&cluster, &mut client, [1, 2, 1])).await.unwrap();

@@ -4,30 +4,22 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use tempfile::TempDir;
-use tidelog_broker::config::Settings;
 use tidelog_kafka::codec::{Api, Reader, Records, Wire as _, Writer, create_topics, fetch, produce};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
-use tidelog_server::Broker;
+use tidelog_server::{Broker, Platform};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::brokers::start_broker;
+
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) async fn start(configs: &[(&str, &str)]) -> (Broker, TempDir) {
-    let (dir, mut settings) = (tempfile::tempdir().unwrap(), Settings::default());
-    let own = [
-        ("listen", "127.0.0.1:0"),
-        ("http_listen", "127.0.0.1:0"),
-        ("disk_reserve_bytes", "0"),
-        // Tests open connections before they use them, which can take long on a busy machine.
-        ("handshake_timeout_ms", "60000"),
-    ];
-    for (key, value) in own.iter().chain(&[("data_dir", dir.path().to_str().unwrap())]).chain(configs) {
-        settings.set_flag(key, value).unwrap();
-    }
-    crate::broker_log::capture();
-    (Broker::start(&settings).await.unwrap(), dir)
+    let dir = tempfile::tempdir().unwrap();
+    // Tests open connections before they use them, which can take long on a busy machine.
+    let configs = [&[("handshake_timeout_ms", "60000")], configs].concat();
+    (start_broker(&Platform::default(), dir.path(), &configs).await, dir)
 }
 
 pub(crate) struct Client(pub(super) TcpStream);

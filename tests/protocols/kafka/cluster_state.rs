@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use tidelog_kafka::codec::*;
-use tidelog_server::TestCluster;
 use tokio::time::{sleep, timeout};
 
 use super::admin::{assigned, replicas};
 use super::client::{Client, PATIENCE, create, errors, start};
 use super::configs::{alter, describe};
+use crate::brokers::start_cluster;
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let poll = async {
@@ -36,8 +36,7 @@ fn reassign(brokers: &[i32]) -> alter_partition_reassignments::Request {
 /// Regression: every replica on a broker that was up counted as in sync, so operators stopped the wrong broker.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_without_a_replica_lists_those_that_the_leader_counts_as_in_sync() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(4).await.unwrap();
+    let cluster = start_cluster(4).await;
     let mut outsider = Client::of(cluster.broker(4).unwrap()).await;
     assert_eq!(errors(&outsider.call(assigned("t", &[(0, &[1, 2, 3])])).await), [0; 0]);
     until("all are in sync", async || has_in_sync(&mut outsider, &[1, 2, 3]).await).await;
@@ -61,8 +60,7 @@ async fn a_broker_without_a_replica_lists_those_that_the_leader_counts_as_in_syn
 /// Regression: new partitions and `min.insync.replicas` kept the replication factor of the topic's creation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_replication_factor_follows_a_reassignment() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_cluster(3).await;
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     client.call(assigned("t", &[(0, &[1])])).await;
     let same_factor =
@@ -80,8 +78,7 @@ async fn the_replication_factor_follows_a_reassignment() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_broker_that_is_down_is_fenced_and_lags_in_the_quorum() {
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start(3).await.unwrap();
+    let mut cluster = start_cluster(3).await;
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     let topic = describe_quorum::TopicData {
         topic_name: "__cluster_metadata".to_owned(),

@@ -10,11 +10,11 @@ use tidelog_kafka::codec::{
 };
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
-use tidelog_server::TestCluster;
 use tokio::io::AsyncWriteExt as _;
 use tonic::transport::Endpoint;
 
 use super::client::{Client, PATIENCE, batch, create, encoded, errors, framed, produce, start};
+use crate::brokers::start_cluster;
 
 pub(super) fn join(member_id: &str) -> join_group::Request {
     join_group::Request {
@@ -236,8 +236,7 @@ async fn a_static_leader_returns_as_the_leader_if_it_can_skip_the_assignment() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_are_not_listed_as_complete_while_a_coordinator_is_missing() {
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start(3).await.unwrap();
+    let mut cluster = start_cluster(3).await;
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     find(&mut client).await;
     [2, 3].into_iter().for_each(|id| cluster.kill(id).unwrap());

@@ -7,12 +7,12 @@ use tidelog_kafka::codec::{delete_records, fetch, list_offsets, metadata, produc
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, RecordBatch};
-use tidelog_server::TestCluster;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::client::{Client, batch, create, encoded, errors, fetch, framed, produce, start};
 use super::configs::alter;
+use crate::brokers::start_cluster;
 
 fn partition(mut response: fetch::Response) -> fetch::PartitionData {
     response.responses.remove(0).partitions.remove(0)
@@ -101,8 +101,7 @@ async fn the_protocol_can_be_disabled() {
 /// Java's consumer throws at LEADER_NOT_AVAILABLE, which is what a replica knows while it hands over its leadership.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fetch_that_waits_during_a_transfer_gets_not_leader() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_cluster(3).await;
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     let mut request = create("t", 1);
     request.topics[0].replication_factor = 3;
@@ -130,8 +129,7 @@ async fn a_fetch_that_waits_during_a_transfer_gets_not_leader() {
 /// Without the leader, Java's consumer sent thousands of fetches to the old one while it waited for metadata.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_names_the_leader_to_clients_that_can_read_its_address() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_cluster(3).await;
     let mut client = Client::of(cluster.broker(1).unwrap()).await;
     let mut request = create("t", 1);
     request.topics[0].replication_factor = 3;

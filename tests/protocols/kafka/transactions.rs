@@ -15,6 +15,7 @@ use super::configs::alter;
 use super::group_heartbeats::delete_topic;
 use super::groups::{commit, find, join};
 use super::sequences;
+use crate::brokers::start_cluster;
 
 const NONE: [i16; 0] = [];
 
@@ -224,8 +225,7 @@ async fn a_producer_of_version_1_that_is_fenced_between_transactions_cannot_comm
 /// kafkajs keeps a connection to each broker, and never repeats `EndTxn`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_coordinator_takes_the_end_from_an_old_connection_that_stays_open() {
-    crate::broker_log::capture();
-    let mut cluster = tidelog_server::TestCluster::start(3).await.unwrap();
+    let mut cluster = start_cluster(3).await;
     let (mut clients, deadline) = (Vec::new(), Instant::now() + PATIENCE);
     for id in 1..=3 {
         let broker = cluster.broker(id).unwrap();

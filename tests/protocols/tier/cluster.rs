@@ -11,6 +11,7 @@ use tidelog_proto::ids::{PartitionId, TopicName};
 use tidelog_raft::metadata::{Home, MetadataState};
 use tidelog_server::{Broker, TestCluster};
 
+use crate::brokers::start_cluster_in;
 use crate::users::until;
 
 /// The configs of all brokers, beside their store.
@@ -43,8 +44,7 @@ impl Cluster {
         let mut all = vec![("tier_url", store.to_str().unwrap())];
         all.extend(CONFIGS);
         all.extend_from_slice(configs);
-        crate::broker_log::capture();
-        let brokers = TestCluster::start_in(dir.path(), count, &all).await.unwrap();
+        let brokers = start_cluster_in(dir.path(), count, &all).await;
         let native = Client::connect(brokers.bootstrap()).await.unwrap();
         Self { brokers, native, store, dir }
     }

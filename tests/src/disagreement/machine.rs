@@ -1,7 +1,6 @@
 //! A machine for one broker, with a wall clock and a config of its own.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -12,9 +11,10 @@ use tidelog_log::environment::{
     Directory, Environment, FileLock, Filesystem, MappingCache, OpenMode, RealEnvironment, StorageFile, Task,
     TaskHandle,
 };
-use tidelog_server::config::Settings;
 use tidelog_server::{Broker, Platform};
-use tokio::net::TcpSocket;
+use tidelog_testkit::free_addresses;
+
+use crate::brokers::start_broker;
 
 pub(super) struct Machine {
     id: u32,
@@ -22,8 +22,6 @@ pub(super) struct Machine {
     pub(super) dir: TempDir,
     join: Option<String>,
     environment: Arc<Skewed>,
-    /// Is bound but does not listen, so that no other test gets the port. Only Linux lets the broker bind it as well.
-    _reserved: Option<TcpSocket>,
 }
 
 impl Machine {
@@ -31,12 +29,10 @@ impl Machine {
     pub(super) fn several(count: u32) -> Vec<Self> {
         let mut machines: Vec<Self> = Vec::new();
         for id in 1..=count {
-            let socket = TcpSocket::new_v4().unwrap();
-            socket.set_reuseaddr(true).unwrap();
-            socket.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+            let [address] = free_addresses();
             machines.push(Self {
                 id,
-                address: socket.local_addr().unwrap().to_string(),
+                address,
                 dir: TempDir::new().unwrap(),
                 join: machines.first().map(|first| first.address.clone()),
                 environment: Arc::new(Skewed {
@@ -45,7 +41,6 @@ impl Machine {
                     skipped_ms: AtomicU64::new(0),
                     free_bytes_max: AtomicU64::new(u64::MAX),
                 }),
-                _reserved: cfg!(target_os = "linux").then_some(socket),
             });
         }
         machines
@@ -67,22 +62,16 @@ impl Machine {
 
     pub(super) async fn start(&self, configs: &[(&str, &str)]) -> Broker {
         let id = self.id.to_string();
-        let own = [
+        let mut all = vec![
             ("node_id", id.as_str()),
-            ("data_dir", self.dir.path().to_str().unwrap()),
             ("listen", &self.address),
-            ("http_listen", "127.0.0.1:0"),
-            ("disk_reserve_bytes", "0"),
             ("cleanup_interval_ms", "100"),
             ("alert_after_ms", "1000"),
         ];
-        let mut settings = Settings::default();
-        for (key, value) in own.iter().chain(configs).chain(&self.join.as_deref().map(|join| ("join", join))) {
-            settings.set_flag(key, value).unwrap();
-        }
+        all.extend(configs);
+        all.extend(self.join.as_deref().map(|join| ("join", join)));
         let platform = Platform { environment: self.environment.clone(), ..Platform::default() };
-        crate::broker_log::capture();
-        Broker::start_on(platform, &settings).await.unwrap()
+        start_broker(&platform, self.dir.path(), &all).await
     }
 }
 

@@ -13,12 +13,12 @@ use tidelog_client::{
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::groups_client::GroupsClient;
 use tidelog_prove::until;
-use tidelog_server::TestCluster;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
+use crate::brokers::start_cluster;
 use crate::running::{PATIENCE, Running, create, next, send};
 
 const PARTITIONS: u32 = 6;
@@ -116,8 +116,7 @@ async fn every_start_is_committed_before_the_first_record_even_if_its_partition_
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow; `just slow` runs it"]
 async fn closing_fails_while_an_offline_partition_has_no_start() {
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start(3).await.unwrap();
+    let mut cluster = start_cluster(3).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     client.admin().create_topic(NewTopic::new("orders").partitions(PARTITIONS).replication_factor(1)).await.unwrap();
     produce(&client, PARTITIONS).await;
@@ -393,8 +392,7 @@ fn subscribe(group: &str) -> v1::JoinRequest {
 /// Regression test: a member waited for its commit until the links were back, and lost its session meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_coordinator_that_is_cut_off_ends_the_stream_of_a_member_that_waits_for_a_change() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_cluster(3).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 1).await;
     let consumer = member(&client, "billing").build().await.unwrap();

@@ -14,7 +14,6 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use tidelog_client::{Client, NewTopic, Record, RecordRef, TraceContext};
-use tidelog_server::TestCluster;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -22,6 +21,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
+use crate::brokers::start_cluster_in;
 use crate::running::{PATIENCE, Running, create, send};
 
 const CONTEXT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
@@ -103,9 +103,7 @@ fn text<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
 async fn a_trace_follows_a_record_from_the_producer_to_the_commit() {
     let mut collector = Collector::start();
     let dir = tempfile::tempdir().expect("a directory");
-    crate::broker_log::capture();
-    let cluster = TestCluster::start_in(dir.path(), 3, &[("otlp_endpoint", &collector.address)]).await;
-    let cluster = cluster.expect("the broker starts");
+    let cluster = start_cluster_in(dir.path(), 3, &[("otlp_endpoint", &collector.address)]).await;
     let client = Client::connect(&cluster.bootstrap()).await.expect("the broker responds");
     client.admin().create_topic(NewTopic::new("t").partitions(1)).await.expect("it is new");
     let producer = client.producer().build().await.expect("valid settings");

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{cell, check, dashboard};
+use crate::brokers::start_cluster_in;
 
 /// How long to wait until every metric has changed. Consumer group lag is updated only every ten seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -222,8 +223,7 @@ async fn every_documented_metric_is_exported_and_changes() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = dir.path().join("store").display().to_string();
     let configs = [("tier_url", store.as_str()), ("cleanup_interval_ms", "200"), ("alert_after_ms", "1000")];
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start_in(dir.path(), 3, &configs).await.expect("the broker starts");
+    let mut cluster = start_cluster_in(dir.path(), 3, &configs).await;
     let client = Client::connect(cluster.bootstrap()).await.expect("the broker responds");
     // The first request for a group creates the topic of the coordinators.
     drop(client.admin().describe_group("none").await);

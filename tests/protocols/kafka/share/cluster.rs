@@ -3,18 +3,17 @@
 use tidelog_client::BrokerId;
 use tidelog_kafka::codec::{Api as _, api_versions, share_fetch};
 use tidelog_raft::metadata::ClusterVersion;
-use tidelog_server::TestCluster;
 
 use super::worker::*;
 use crate::amqp::cluster::format_cluster;
+use crate::brokers::{start_cluster, start_cluster_in};
 use crate::kafka::client::{Client, create, errors, fetch};
 use crate::kafka::groups::find;
 use crate::users::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transfer_answers_a_waiting_fetch_and_repeats_no_accepted_record() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_cluster(3).await;
     let connect = async |id| Client::of(cluster.broker(id).unwrap()).await;
     let admin = native(cluster.broker(1).unwrap()).await.admin();
     let lead = async |id| {
@@ -72,8 +71,7 @@ async fn a_transfer_answers_a_waiting_fetch_and_repeats_no_accepted_record() {
 async fn share_groups_wait_for_the_cluster_upgrade() {
     let dir = tempfile::tempdir().unwrap();
     format_cluster(dir.path(), ClusterVersion::THIRD).await;
-    crate::broker_log::capture();
-    let cluster = TestCluster::start_in(dir.path(), 1, &[]).await.unwrap();
+    let cluster = start_cluster_in(dir.path(), 1, &[]).await;
     let broker = cluster.broker(1).unwrap();
     let mut client = Client::of(broker).await;
     find(&mut client).await;

@@ -3,9 +3,9 @@
 use tidelog_client::{BrokerId, Client, Queue, Record, RecordSelection, Schedule};
 use tidelog_proto::queue::SCHEDULED_AT;
 use tidelog_raft::metadata::{MetadataCommand, ScheduleCursor};
-use tidelog_server::TestCluster;
 
 use super::steps::{open, until};
+use crate::brokers::start_cluster;
 use crate::running::create;
 
 /// Returns the ticks of the waiting tasks, in seconds.
@@ -22,8 +22,7 @@ async fn two_more_ticks(queue: &Queue) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_tick_has_one_task_although_leaders_fail_and_repeat_a_tick() {
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start(3).await.unwrap();
+    let mut cluster = start_cluster(3).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 3).await;
     let queue = open(&client, "emails", &[]).await;

@@ -8,11 +8,11 @@ use tidelog_client::{BrokerId, Client, Record};
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::consume_request::Step;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
-use tidelog_server::TestCluster;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 use super::steps::{accept, next, number, open, produce, submit, total, until};
+use crate::brokers::start_cluster;
 use crate::running::{PATIENCE, create};
 
 async fn transfer(client: &Client, partition: u32, to: u32) {
@@ -23,8 +23,7 @@ async fn transfer(client: &Client, partition: u32, to: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_prefetch_is_exact_wherever_the_records_are() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_cluster(3).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 3).await;
     for partition in 0..3 {
@@ -47,8 +46,7 @@ async fn the_prefetch_is_exact_wherever_the_records_are() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_planned_transfer_repeats_no_record_and_an_isolated_leader_revokes_no_lock() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_cluster(3).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 1).await;
     let queue = open(&client, "emails", &[]).await;
@@ -89,8 +87,7 @@ async fn a_planned_transfer_repeats_no_record_and_an_isolated_leader_revokes_no_
 /// Workers accept records from three partitions while each of the three brokers is killed once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn accepted_records_stay_accepted_when_leaders_fail() {
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start(3).await.expect("three brokers");
+    let mut cluster = start_cluster(3).await;
     let client = Client::connect(cluster.bootstrap()).await.expect("the cluster responds");
     create(&client, "orders", 3).await;
     let queue = client.queue("emails").topic("orders").open().await.expect("the queue is created");
@@ -134,8 +131,7 @@ async fn accepted_records_stay_accepted_when_leaders_fail() {
 /// again and again until the cut ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_isolated_leader_stops_delivering() {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(3).await.unwrap();
+    let cluster = start_cluster(3).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "orders", 1).await;
     let queue = open(&client, "emails", &[]).await;

@@ -9,10 +9,10 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand};
 use tidelog_raft::{Host, HostConfig};
-use tidelog_server::TestCluster;
 
 use super::plain::{Plain, batch, code};
 use super::steps::{HOUR, begin, committed, producer, record, stable, uncommitted, until};
+use crate::brokers::start_cluster_in;
 use crate::running::{Running, create, send};
 
 fn name(error: &TransactionError) -> &'static str {
@@ -106,8 +106,7 @@ async fn transactions_and_conditional_appends_wait_for_the_cluster_upgrade() {
     drop(metadata);
     tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
 
-    crate::broker_log::capture();
-    let cluster = TestCluster::start_in(dir.path(), 1, &[]).await.unwrap();
+    let cluster = start_cluster_in(dir.path(), 1, &[]).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "t", 1).await;
     let error = client.producer().transactional("p").build().await.unwrap_err();

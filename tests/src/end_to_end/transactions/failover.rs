@@ -8,12 +8,12 @@ use tidelog_server::TestCluster;
 
 use super::plain::{Plain, batch};
 use super::steps::{HOUR, begin, committed, member, producer, progress, record, stable, uncommitted, until};
+use crate::brokers::start_cluster;
 use crate::end_to_end::queues::steps as queues;
 use crate::running::{create, next, send};
 
 async fn start(brokers: u32) -> (TestCluster, Client) {
-    crate::broker_log::capture();
-    let cluster = TestCluster::start(brokers).await.unwrap();
+    let cluster = start_cluster(brokers).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "t", 1).await;
     (cluster, client)

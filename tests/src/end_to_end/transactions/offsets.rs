@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use tidelog_client::{AutoCommit, Client, Consumer, Position, Rebalance, Transaction, TransactionalProducer};
-use tidelog_server::TestCluster;
 use tokio::time::timeout;
 
 use super::steps::{HOUR, begin, committed, member, producer, progress, record, text, until};
+use crate::brokers::start_cluster;
 use crate::running::{PATIENCE, Running, create, next, send};
 
 /// Starts a broker whose topic `in` has the records `a` and `b` in each partition.
@@ -102,8 +102,7 @@ async fn the_next_owner_of_a_partition_waits_for_the_outcome_of_staged_offsets()
 /// A member that had lost its session was assigned the offset before its own open transaction, and copied records twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_rejoins_waits_for_the_outcome_of_its_own_offsets() {
-    crate::broker_log::capture();
-    let mut cluster = TestCluster::start(1).await.unwrap();
+    let mut cluster = start_cluster(1).await;
     let client = Client::connect(cluster.bootstrap()).await.unwrap();
     create(&client, "in", 2).await;
     let mut producer = prepare(&client, 2).await;
