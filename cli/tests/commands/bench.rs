@@ -14,13 +14,30 @@ fn number(object: &Value, path: &str) -> f64 {
 }
 
 /// Reads all output of a benchmark run, and passes each object to `watch` as soon as it is printed. Returns the final
-/// report, and the record count of each second.
-fn report_of(bench: &mut Process, watch: impl FnMut(&Value)) -> (Value, Vec<f64>) {
+/// report, and the report of each second.
+fn report_of(bench: &mut Process, watch: impl FnMut(&Value)) -> (Value, Vec<Value>) {
     let objects = bench.lines().map(|line| serde_json::from_str::<Value>(&line).unwrap()).inspect(watch);
     let (reports, others): (Vec<Value>, Vec<Value>) = objects.partition(|object: &Value| object["type"] == "bench");
     let [report] = reports.try_into().expect("one report");
-    let seconds = others.iter().filter(|object| object["type"] == "second");
-    (report, seconds.map(|second| number(second, "/records")).collect())
+    (report, others.into_iter().filter(|object| object["type"] == "second").collect())
+}
+
+/// Returns a latency that more than half of the `measured` records cannot exceed, by the reports of the single
+/// `seconds`. The first second is the warm-up, in which 1,000 records were due.
+///
+/// A busy machine raises this bound together with the median, so the comparison needs no allowance for it. Returns
+/// `None` if half of the records were acknowledged only after the last report.
+fn median_bound_ms(seconds: &[Value], measured: f64) -> Option<f64> {
+    let (warm_up, later) = seconds.split_first().expect("the warm-up is reported");
+    let mut later: Vec<&Value> = later.iter().filter(|second| !second["p99_ms"].is_null()).collect();
+    later.sort_by(|a, b| number(a, "/p99_ms").total_cmp(&number(b, "/p99_ms")));
+
+    // Records of the warm-up that were acknowledged later are in these seconds, but not among the measured records.
+    let mut faster = number(warm_up, "/records") - 1000.0;
+    later.into_iter().find_map(|second| {
+        faster += (0.99 * number(second, "/records")).floor();
+        (faster > measured / 2.0).then(|| number(second, "/p99_ms"))
+    })
 }
 
 #[test]
@@ -51,10 +68,12 @@ fn a_bench_counts_stored_records_and_shows_a_stall_in_its_latencies() {
     let slowest = number(&report, "/latency_ms/max");
     assert!(slowest > 400.0, "{report}");
     assert!(number(&report, "/latency_ms/p99") > 300.0, "{report}");
-    assert!(number(&report, "/latency_ms/p50") < slowest, "{report}");
+    // The pause must not show in the median, which is at most the latency of the seconds without the pause.
+    let bound = median_bound_ms(&seconds, 4000.0 - unsent).unwrap_or(slowest);
+    assert!(number(&report, "/latency_ms/p50") <= bound, "the median exceeds {bound} ms: {report} {seconds:?}");
 
     // The broker must have stored every record that was sent, and the ack counts must roughly add up to that number.
-    let seconds: f64 = seconds.iter().sum();
+    let seconds: f64 = seconds.iter().map(|second| number(second, "/records")).sum();
     let stored = broker.done("consume measured -o :end --meta-only").lines().count() as f64;
     assert!((stored + unsent - 5000.0).abs() < 1.0, "{stored} records are stored, {unsent} were not sent");
     assert!(seconds >= records && seconds <= stored, "{seconds} of {stored}");

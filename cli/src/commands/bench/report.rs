@@ -118,3 +118,17 @@ fn percentiles(latencies: &Histogram<u64>) -> Value {
     object.insert("mean".to_owned(), (latencies.mean() / 1000.0).into());
     Value::Object(object)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_percentile_is_reported_in_milliseconds_under_its_name() {
+        let mut latencies = Histogram::new(3).unwrap();
+        (1..=1000).for_each(|micros| latencies.record(micros).unwrap());
+
+        let reported = percentiles(&latencies);
+        assert_eq!(["p50", "p90", "p99", "max"].map(|name| reported[name].clone()), [0.5, 0.9, 0.99, 1.0]);
+    }
+}

@@ -285,6 +285,25 @@ mod tests {
     }
 
     #[test]
+    fn a_stall_raises_only_the_latencies_of_the_records_that_waited_for_it() {
+        let schedule = Schedule::new(1, Some(1000), SECOND, 4 * SECOND);
+        let measured = Measured::new(&schedule);
+        let stall = schedule.start + 3 * SECOND..schedule.start + 3 * SECOND + SECOND / 2;
+        for due in (0..).map_while(|number| schedule.due(0, number, schedule.start)) {
+            let served = if stall.contains(&due) { stall.end } else { due };
+            measured.done(served + Duration::from_millis(2), &[Done { due, records: 1, bytes: 10 }]);
+        }
+
+        // 3,500 records took 2 ms, and the other 500 from 3 to 502 ms.
+        let latencies = measured.totals().latencies;
+        let percentiles = [50.0, 90.0, 99.0, 100.0].map(|share| latencies.value_at_percentile(share) / 1000);
+        assert_eq!(percentiles, [2, 102, 462, 502]);
+
+        let slowest = [1, 2, 3, 4].map(|second| measured.close_second(second).latencies.unwrap().max.floor());
+        assert_eq!(slowest, [2.0, 2.0, 503.0, 2.0], "a second keeps two significant digits");
+    }
+
+    #[test]
     fn stopped_benchmark_counts_only_the_elapsed_time() {
         let measured = Measured::new(&Schedule::new(1, Some(1000), Duration::ZERO, Duration::from_secs(3600)));
         measured.stop();
