@@ -1,9 +1,11 @@
 //! Tests the producer and the consumer against fake brokers: real gRPC servers that break streams as a script directs.
 
 use std::collections::VecDeque;
+use std::future::ready;
+use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -12,14 +14,15 @@ use tidelog_proto::api::v1::broker_server::{Broker, BrokerServer};
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{LeaderEpoch, Offset};
+use tokio::io::{DuplexStream, duplex};
+use tokio::time::{Instant, sleep};
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::metadata_cache::REFRESH_INTERVAL_MIN;
 use crate::{
-    Acks, Backoff, CallError, Client, Compression, ConsumeError, Consumer, ConsumerConfigError, IsolationLevel,
-    OffsetSpec, OutOfRange, Position, Producer, Record, SendError,
+    Acks, Backoff, CallError, Client, ClientBuilder, Compression, ConsumeError, Consumer, ConsumerConfigError,
+    IsolationLevel, OffsetSpec, OutOfRange, Position, Producer, Record, SendError,
 };
 
 pub(crate) const TOPIC: &str = "orders";
@@ -28,6 +31,9 @@ pub(crate) const TOPIC: &str = "orders";
 pub(crate) const MISSING: &str = "missing";
 
 const TOPIC_ID: [u8; 16] = [7; 16];
+
+/// The buffer of a connection in each direction, about that of a socket.
+const PIPE_BYTES: usize = 64 * 1024;
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -311,19 +317,35 @@ impl Broker for Scripted {
     }
 }
 
+/// Connects to a fake broker in memory. A socket would let paused time jump ahead while bytes are in the kernel.
+pub(crate) fn dial(script: &Arc<Mutex<Script>>, address: &str) -> DuplexStream {
+    let (near, far) = duplex(PIPE_BYTES);
+    let incoming = stream::iter([io::Result::Ok(far)]).chain(stream::pending());
+    let known = script.lock().unwrap().addresses.iter().position(|known| known == address);
+    if let Some(id) = known {
+        let service = BrokerServer::new(Scripted { id: id.try_into().unwrap(), script: Arc::clone(script) });
+        tokio::spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
+    } else {
+        // Any other address accepts the connection, and never answers.
+        tokio::spawn(incoming.collect::<Vec<_>>());
+    }
+    near
+}
+
+/// Returns a builder of a client of the fake brokers.
+pub(crate) fn builder(script: &Arc<Mutex<Script>>, bootstrap: &str) -> ClientBuilder {
+    let script = Arc::clone(script);
+    Client::builder(bootstrap).connect_by(move |address| ready(Ok(dial(&script, &address))))
+}
+
 /// Starts two brokers and a client.
 pub(crate) async fn start() -> (Client, Arc<Mutex<Script>>) {
-    let script = Arc::new(Mutex::new(Script { leader_epoch: 1, ..Script::default() }));
-    for id in 0..2 {
-        let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let address = incoming.local_addr().unwrap().to_string();
-        script.lock().unwrap().addresses.push(address);
-        let service = BrokerServer::new(Scripted { id, script: Arc::clone(&script) });
-        tokio::spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
-    }
-    let addresses = script.lock().unwrap().addresses.join(",");
+    let addresses = vec!["broker-0:7420".to_owned(), "broker-1:7420".to_owned()];
+    let bootstrap = addresses.join(",");
+    let script = Arc::new(Mutex::new(Script { addresses, leader_epoch: 1, ..Script::default() }));
+
     let backoff = Backoff { initial: Duration::from_millis(2), max: Duration::from_millis(20) };
-    let client = Client::builder(addresses).backoff(backoff).connect().await.unwrap();
+    let client = builder(&script, &bootstrap).backoff(backoff).connect().await.unwrap();
     (client, script)
 }
 
@@ -361,7 +383,7 @@ async fn read_all(mut consumer: Consumer) -> Vec<u32> {
     values
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_are_stored_once_and_in_order_if_streams_break_before_the_acks() {
     let (client, script, producer) = start_with(1).await;
     script.lock().unwrap().breaks_after = Some(2);
@@ -379,7 +401,7 @@ async fn records_are_stored_once_and_in_order_if_streams_break_before_the_acks()
     assert_eq!(values, (1..200).collect::<Vec<_>>());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_and_consumer_follow_a_new_leader() {
     let (client, script, producer) = start_with(10).await;
     script.lock().unwrap().move_leader();
@@ -390,14 +412,14 @@ async fn producer_and_consumer_follow_a_new_leader() {
 }
 
 /// Regression: both waited for a silent leader until their connection timed out, and sometimes twice.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn producer_and_consumer_leave_a_silent_leader_once_it_is_replaced() {
     let (client, script, producer) = start_with(1).await;
     script.lock().unwrap().is_first_silent = true;
     let delivery = producer.send(Record::to(TOPIC).value("1")).await.unwrap();
     let consumer = client.consumer().assign_until(TOPIC, 0, Position::Start, Offset::new(2)).build().await.unwrap();
     while script.lock().unwrap().log_end() < 2 || script.lock().unwrap().first_credits.is_empty() {
-        tokio::task::yield_now().await;
+        sleep(Duration::from_millis(1)).await;
     }
     script.lock().unwrap().move_leader();
     let both = async { (delivery.await.unwrap().offset, read_all(consumer).await) };
@@ -405,7 +427,7 @@ async fn producer_and_consumer_leave_a_silent_leader_once_it_is_replaced() {
     assert_eq!((done, script.lock().unwrap().log_end()), ((Some(Offset::new(1)), vec![0, 1]), 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_consumer_resumes_after_its_buffered_records_when_its_stream_breaks() {
     let (client, script, _producer) = start_with(100).await;
     script.lock().unwrap().breaks_after = Some(2);
@@ -423,7 +445,7 @@ async fn a_consumer_resumes_after_its_buffered_records_when_its_stream_breaks() 
     assert!(script.first_credits[0] > 0, "the first request grants credit");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_seek_back_repeats_records_and_a_pause_returns_none() {
     let (client, _script, _producer) = start_with(20).await;
     let mut consumer = client.consumer().assign([(TOPIC, 0, Position::Start)]).build().await.unwrap();
@@ -442,7 +464,7 @@ async fn a_seek_back_repeats_records_and_a_pause_returns_none() {
 }
 
 /// Regression test: `close` must not abort the streams while their last requests are still queued.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_acks_records_have_no_offset_and_reach_the_broker_before_close_returns() {
     let (client, script) = start().await;
     let producer = client.producer().acks(Acks::None).build().await.unwrap();
@@ -455,7 +477,7 @@ async fn without_acks_records_have_no_offset_and_reach_the_broker_before_close_r
     assert_eq!(script.lock().unwrap().log_end(), 100);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_records_and_assignments_are_refused_at_once() {
     let (client, _script) = start().await;
     let producer = client.producer().batch_bytes(128).batch_bytes_max(128).build().await.unwrap();
@@ -474,7 +496,7 @@ async fn invalid_records_and_assignments_are_refused_at_once() {
     assert!(matches!(error, ConsumerConfigError::Partition { .. }));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_buffer_blocks_the_application_and_loses_no_record() {
     let (client, script) = start().await;
     let producer = client.producer().batch_bytes(300).buffer_bytes(1_000).build().await.unwrap();
@@ -488,7 +510,7 @@ async fn a_full_buffer_blocks_the_application_and_loses_no_record() {
     assert_eq!(script.lock().unwrap().log_end(), 300);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_task_that_sends_without_a_pause_does_not_starve_others() {
     let (_client, _script, producer) = start_with(1).await;
     // The test has a single thread, so this task runs only if `send` yields.
@@ -499,7 +521,7 @@ async fn a_task_that_sends_without_a_pause_does_not_starve_others() {
     assert!(other.is_finished(), "the other task did not run");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_of_a_dropped_producer_are_still_sent() {
     let (client, _script) = start().await;
     let producer = producer(&client).await;
@@ -511,7 +533,7 @@ async fn records_of_a_dropped_producer_are_still_sent() {
     assert_eq!(second.await.unwrap().offset, Some(Offset::new(1)));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_metadata_requests_are_combined() {
     let (client, script) = start().await;
     let producer = producer(&client).await;
@@ -526,19 +548,15 @@ async fn concurrent_metadata_requests_are_combined() {
 
 /// A new client has just fetched metadata that does not cover the topic. Looking up the topic must not wait for the
 /// minimum interval between refreshes.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_first_record_of_a_client_does_not_wait_for_the_next_refresh() {
-    let mut fastest = Duration::MAX;
-    for _ in 0..10 {
-        let (client, _) = start().await;
-        let started = Instant::now();
-        drop(producer(&client).await.send(Record::to(TOPIC)).await.unwrap());
-        fastest = fastest.min(started.elapsed());
-    }
-    assert!(fastest < REFRESH_INTERVAL_MIN / 2, "{fastest:?}");
+    let (client, _) = start().await;
+    let started = Instant::now();
+    drop(producer(&client).await.send(Record::to(TOPIC)).await.unwrap());
+    assert!(started.elapsed() < REFRESH_INTERVAL_MIN / 2, "{:?}", started.elapsed());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_that_was_replaced_by_another_is_reported() {
     let (client, script, producer) = start_with(3).await;
     let mut consumer = client.consumer().assign([(TOPIC, 0, Position::Start)]).build().await.unwrap();
@@ -558,7 +576,7 @@ async fn a_cluster_that_was_replaced_by_another_is_reported() {
     producer.send(Record::to(TOPIC)).await.unwrap().await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offsets_are_looked_up_at_the_new_leader() {
     let (client, script) = start().await;
     let admin = client.admin();
@@ -578,12 +596,10 @@ async fn offsets_are_looked_up_at_the_new_leader() {
     assert_eq!(script.lock().unwrap().offset_calls, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hanging_broker_does_not_prevent_a_connection_to_others() {
-    // The kernel accepts connections, but nothing ever answers on them.
-    let hanging = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let (_, script) = start().await;
-    let addresses = format!("{},{}", hanging.local_addr().unwrap(), script.lock().unwrap().addresses[0]);
-    let client = Client::builder(addresses).request_timeout(Duration::from_secs(1)).connect().await.unwrap();
+    let addresses = format!("hanging:7420,{}", script.lock().unwrap().addresses[0]);
+    let client = builder(&script, &addresses).request_timeout(Duration::from_secs(1)).connect().await.unwrap();
     assert_eq!(client.cluster_id(), "scripted");
 }

@@ -1,20 +1,22 @@
 //! Tests of idle connections, error messages, and common mistakes in applications.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use tidelog_proto::api::v1::{self, broker_client::INIT_PRODUCER_ID};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{Offset, PartitionId, TopicName};
+use tokio::time::Instant;
 
 use crate::cluster::Target;
-use crate::scripted_broker_tests::{MISSING, TOPIC, producer, send_all, start};
+use crate::scripted_broker_tests::{MISSING, TOPIC, builder, dial, producer, send_all, start};
 use crate::{
     AdminError, BrokerError, CallError, Client, CommitError, ConsumeError, ConsumerConfigError, NotAssigned,
     OffsetCheck, OffsetCommit, OffsetRange, ProduceError, Record, SendError, Subject,
 };
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_missing_topic_is_reported_long_before_max_block() {
     let (client, _) = start().await;
     let started = Instant::now();
@@ -23,7 +25,7 @@ async fn a_missing_topic_is_reported_long_before_max_block() {
     assert_eq!(refused.to_string(), "there is no topic missing; to create it, run: tidelog topic create missing");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn offsets_are_checked_against_the_log() {
     let (client, _) = start().await;
     send_all(&producer(&client).await, 3).await;
@@ -48,12 +50,12 @@ async fn offsets_are_checked_against_the_log() {
 }
 
 /// Proxies close connections that ping too often, so the client keeps an idle connection alive with gRPC calls.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_stream_is_kept_alive_by_calls() {
     let (first, script) = start().await;
     drop(first);
     let addresses = script.lock().unwrap().addresses.join(",");
-    let client = Client::builder(addresses).keep_alive_interval(Duration::from_millis(40)).connect().await.unwrap();
+    let client = builder(&script, &addresses).keep_alive_interval(Duration::from_millis(40)).connect().await.unwrap();
     let producer = producer(&client).await;
     send_all(&producer, 1).await;
     let calls = || script.lock().unwrap().metadata_calls;
@@ -123,19 +125,18 @@ fn errors_say_what_to_do() {
 }
 
 /// Every new client first called the broker with the lowest id, and waited for it if it hung.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn calls_for_any_broker_go_to_the_one_that_has_answered() {
     let (_, script) = start().await;
     let addresses = script.lock().unwrap().addresses.clone();
     let hanging = addresses[0].clone();
     for bootstrap in [addresses.join(","), format!("{},{hanging}", addresses[1])] {
         let hanging = hanging.clone();
+        let script = Arc::clone(&script);
         let builder =
             Client::builder(bootstrap).connect_timeout(Duration::from_secs(3600)).connect_by(move |address| {
-                let hangs = address == hanging;
-                async move {
-                    if hangs { std::future::pending().await } else { tokio::net::TcpStream::connect(address).await }
-                }
+                let stream = (address != hanging).then(|| dial(&script, &address));
+                async move { if let Some(stream) = stream { Ok(stream) } else { std::future::pending().await } }
             });
         let cluster = builder.connect().await.unwrap().cluster;
         cluster.call(Target::Any, INIT_PRODUCER_ID, v1::InitProducerIdRequest {}).await.unwrap();
@@ -144,6 +145,8 @@ async fn calls_for_any_broker_go_to_the_one_that_has_answered() {
 }
 
 /// A client that kept using new topics never looked the old ones up again, and kept their state for good.
+///
+/// The clock is not paused: the loop is never idle, so a paused clock would never reach the next sweep.
 #[tokio::test]
 async fn deleted_topics_are_forgotten_and_their_sequences_never_reused() {
     let (client, script) = start().await;
