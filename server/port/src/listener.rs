@@ -302,7 +302,10 @@ mod tests {
 
         let mut second = TcpStream::connect(address).await.unwrap();
         let waiting = tokio::spawn(async move { incoming.next().await.unwrap().unwrap() });
+        // The clock may jump only while no client is about to send: `CLAIM_TIMEOUT` is then the only timeout.
+        tokio::time::pause();
         assert_eq!(second.read(&mut [0; 1]).await.unwrap(), 0, "closed");
+        tokio::time::resume();
         assert!(plane.metrics_text().contains("tidelog_connections_refused_total{config=\"connections_max\"} 1\n"));
 
         drop(connection);
@@ -346,10 +349,13 @@ mod tests {
         other.bind("127.0.0.2:0".parse().unwrap()).unwrap();
         let _other = greeted(other.connect(address).await.unwrap()).await;
         open.push(incoming.next().await.unwrap().unwrap());
+        // Only the silent third client has a timeout now.
+        tokio::time::pause();
         tokio::select! {
             read = third.read_u8() => assert!(read.is_err(), "closed"),
             _ = incoming.next() => panic!("accepted"),
         }
+        tokio::time::resume();
         assert!(
             plane.metrics_text().contains("tidelog_connections_refused_total{config=\"connections_per_ip_max\"} 1\n")
         );
