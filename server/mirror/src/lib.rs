@@ -58,6 +58,7 @@ use tonic::service::Routes;
 
 pub use self::monitor::findings;
 pub use self::progress::AllProgress;
+pub use self::source::network::{Connect, Stream, connect_on_this_thread};
 
 /// Starts the tasks of all mirrors, which reach this broker as a client through `routes`. Returns the handle of the
 /// tasks, and `routes` with the gRPC service of the mirrors added.

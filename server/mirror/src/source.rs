@@ -7,6 +7,7 @@ mod file;
 pub(crate) mod groups;
 pub(crate) mod layout;
 pub(crate) mod native;
+pub(crate) mod network;
 pub(crate) mod records;
 
 use std::collections::BTreeMap;

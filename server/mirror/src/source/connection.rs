@@ -7,12 +7,12 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tidelog_kafka::codec::{Api, Reader, Wire, Writer, api_versions, sasl_authenticate, sasl_handshake};
 use tidelog_proto::security::scram::{ClientLogin, Mechanism};
 use tidelog_raft::blocking;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::error::SourceError;
 use super::file::{Login, SourceFile};
+use super::network::{self, Stream};
 
 /// How long the source may be silent. A large response may take longer as a whole.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -22,10 +22,6 @@ const RESPONSE_BYTES_MAX: usize = 128 * 1024 * 1024;
 
 /// Enough for the metadata of 200,000 partitions.
 const RESPONSE_ELEMENTS_MAX: usize = 2_000_000;
-
-trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin> Stream for T {}
 
 pub(super) struct Connection {
     address: String,
@@ -40,11 +36,10 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) async fn open(file: &SourceFile, address: &str) -> Result<Self, SourceError> {
         let connected = in_time(async {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
+            let stream = network::connect(address).await?;
             Ok(match &file.tls {
                 Some(tls) => Box::new(tls.encrypt(address, stream, "").await?) as Box<dyn Stream>,
-                None => Box::new(stream),
+                None => stream,
             })
         });
         let unreachable =

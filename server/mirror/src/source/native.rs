@@ -18,8 +18,8 @@ use tidelog_proto::ids::{TopicName, TopicNameError};
 use tidelog_proto::security::{Name, ParseError};
 use tidelog_raft::metadata::ConfigChange;
 
-use super::Source;
 use super::error::SourceError;
+use super::{Source, network};
 use crate::delivery::{Delivery, PartitionDelivery};
 use crate::differences::{Difference, Differences};
 use crate::image::PART_BYTES_MAX;
@@ -99,7 +99,7 @@ impl Native {
     /// Connects to the brokers of the source's last layout.
     pub(crate) async fn connect(source: &mut Source) -> Result<Self, NativeError> {
         let file = source.file().await?;
-        let mut client = Client::builder(source.known.join(",")).request_timeout(TIMEOUT);
+        let mut client = network::client(&source.known).request_timeout(TIMEOUT);
         if let Some(tls) = file.tls {
             client = client.tls(tls);
         }
