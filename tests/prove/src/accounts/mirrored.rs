@@ -135,6 +135,7 @@ impl MirroredAccount {
             ids.extend(copy.iter().filter_map(|stored| stored["record"].as_u64()));
             partitions.push(json!({ "source": source, "copy": copy, "end": end }));
         }
+        persist(&format!("the snoozed jobs of {account}"), || self.copy.wake_jobs()).await?;
         let dead_letters = self.readers.wait_until_processed(&self.copy, &ids).await?;
         self.copy_readers.shutdown().await;
         books.note(&json!({

@@ -14,7 +14,7 @@ use crate::accounts::{REJECT_INTERVAL, RETRY_AFTER, persist};
 /// How long the readers of a copy may take for its records, once all faults have healed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A job that is put off for this time stays unsettled until the promotion.
+/// A job that is put off for this time stays unsettled until the final audit wakes it in the copy.
 const SNOOZE_TIME: Duration = Duration::from_secs(3_600);
 
 /// What the final audit waits for. The verdict does not use it.

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tidelog_client::{Client, IsolationLevel, OffsetSpec, Position};
+use tidelog_client::{Client, IsolationLevel, OffsetSpec, Pace, Position, RecordAction, RecordSelection, RecordState};
 use tidelog_proto::queue::DLQ_SUFFIX;
 
 use crate::accounts::audit::id_of;
@@ -62,6 +62,14 @@ impl Side {
             stored.push(json!({ "offset": record.offset.get(), "record": id_of(&record) }));
         }
         Ok(stored)
+    }
+
+    /// Makes the snoozed jobs due. A mirror copies their delays. A job that it has wrongly settled stays settled.
+    pub(super) async fn wake_jobs(&self) -> Outcome {
+        let snoozed = RecordSelection { states: vec![RecordState::Delayed], ..RecordSelection::default() };
+        let queue = self.client.queue(&self.topic).open().await?;
+        queue.change_selected(snoozed, RecordAction::Reset, Pace::default()).await?;
+        Ok(())
     }
 
     pub(super) async fn dead_letters(&self) -> Outcome<BTreeSet<u64>> {
