@@ -3,6 +3,7 @@
 //! An account is a topic or a queue, with the rules that its user chose. All times come from the one monotonic clock of
 //! the history. The checker uses no timestamp, config or count that a broker reports.
 
+mod amqp;
 mod events;
 mod ledger;
 mod mirrors;

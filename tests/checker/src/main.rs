@@ -23,7 +23,7 @@ struct Arguments {
     /// Prints the verdict as JSON.
     #[arg(long)]
     json: bool,
-    /// Checks a history of `prove --accounts` or `simulate --accounts`.
+    /// Checks a history of `prove --accounts`, or of `simulate` with `--accounts`, `--amqp` or `--mirror`.
     #[arg(long, conflicts_with = "json")]
     accounts: bool,
 }

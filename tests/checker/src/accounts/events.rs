@@ -32,6 +32,10 @@ pub(super) enum Action {
     BeginAudit { account: String },
     /// The last audit that began has found these records. Before the final one, members have emptied the queue.
     Audit { account: String, records: BTreeSet<u64>, is_final: bool },
+    /// An AMQP consumer has received the record, with or without the flag `redelivered`.
+    Deliver { record: u64, is_redelivered: bool },
+    /// The topic of an AMQP queue has these records, in this order. The key of each one names its channel.
+    ReadQueue { account: String, records: Vec<u64> },
     /// A fault has `begun`, `acted` or `healed`.
     Fault { name: String, state: String },
     /// The record is in a transaction that its producer will not commit.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::amqp::{self, Published, Repeat};
 use super::events::{Action, Comparison, Event, Rules};
 use super::mirrors::{self, Trace};
 use super::statement::Statement;
@@ -46,6 +47,7 @@ struct Record {
     /// clocks, until it has compared them. That jump counts towards a time to live that ends in a dead letter.
     may_precede_jump: bool,
     confirmed: Option<Duration>,
+    is_delivered: bool,
     is_accepted: bool,
     is_rejected: bool,
     is_aborted: bool,
@@ -79,7 +81,10 @@ impl Ledger {
                 self.accounts.get_mut(&account)?.records.insert(record, sent);
                 self.homes.insert(record, account);
             }
-            Action::Accept { record } | Action::Reject { record } | Action::DeadLetter { record, .. }
+            Action::Accept { record }
+            | Action::Reject { record }
+            | Action::DeadLetter { record, .. }
+            | Action::Deliver { record, .. }
                 if !self.homes.contains_key(&record) =>
             {
                 self.statement.report("never-sent", "a queue", format!("record {record}"));
@@ -96,6 +101,8 @@ impl Ledger {
                 let begun = self.accounts.get_mut(&account)?.audit_begun.take()?;
                 self.audit(&account, &Audit { begun, ended: now, found: records, is_final })?;
             }
+            Action::Deliver { record, is_redelivered } => self.deliver(record, is_redelivered, now)?,
+            Action::ReadQueue { account, records } => self.read_queue(&account, &records, now)?,
             Action::Fault { name, state } => self.fault(name, &state),
             Action::Abort { record } => self.record(record)?.is_aborted = true,
             Action::Consume { record } => self.record(record)?.is_consumed = true,
@@ -153,6 +160,33 @@ impl Ledger {
         };
         self.record(id)?.dead_letter_cause = Some(cause);
         if is_due { Some(()) } else { self.report("undue-dead-letter", id, now) }
+    }
+
+    fn deliver(&mut self, id: u64, is_redelivered: bool, now: Duration) -> Option<()> {
+        let follows_fault = self.statement.faults > 0;
+        let record = self.record(id)?;
+        if !std::mem::replace(&mut record.is_delivered, true) {
+            self.statement.count_delivery("first");
+            return Some(());
+        }
+
+        let repeat = Repeat { follows_fault, follows_ack: record.is_accepted, is_redelivered };
+        self.statement.count_delivery(if repeat.follows_ack { "repeated after an ack" } else { "requeued" });
+        repeat.violation().map_or(Some(()), |rule| self.report(rule, id, now))
+    }
+
+    fn read_queue(&mut self, name: &str, ids: &[u64], now: Duration) -> Option<()> {
+        let account = self.accounts.get(name)?;
+        let mut messages = Vec::new();
+        for &id in ids {
+            match account.records.get(&id) {
+                Some(it) => {
+                    messages.push(Published { record: id, channel: &it.key, is_confirmed: it.confirmed.is_some() });
+                }
+                None => self.statement.report("never-sent", name, format!("record {id}")),
+            }
+        }
+        amqp::check_stored(&messages).into_iter().try_for_each(|finding| self.report(finding.rule, finding.record, now))
     }
 
     fn audit(&mut self, name: &str, audit: &Audit) -> Option<()> {
@@ -214,7 +248,8 @@ impl Ledger {
             let Record { client, sent, dead_letter_cause, .. } = record;
             let cause = dead_letter_cause.as_ref().map_or_default(|cause| format!(" ({cause})"));
             let example = format!("record {id} of {client}{cause}, sent at {sent:.1?}, noticed at {now:.1?}");
-            let place = format!("{}, after {faults}", self.homes.get(&id)?);
+            let when = if faults.is_empty() { "before any fault".to_owned() } else { format!("after {faults}") };
+            let place = format!("{}, {when}", self.homes.get(&id)?);
             self.statement.report(violation, &place, example);
         }
         Some(())

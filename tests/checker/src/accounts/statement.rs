@@ -18,6 +18,8 @@ pub struct Statement {
     pub(super) faults: usize,
     /// What the mirrors have gone through; empty in a run without them.
     pub(super) mirrors: BTreeMap<String, usize>,
+    /// The number of AMQP deliveries, by kind; empty in a run without them.
+    pub(super) deliveries: BTreeMap<String, usize>,
     /// The affected records, by violation, account and the faults after which it was noticed.
     pub(super) violations: BTreeMap<String, Vec<String>>,
     /// The accounts without a final audit.
@@ -44,6 +46,10 @@ impl Statement {
 
     pub(super) fn count_for_mirrors(&mut self, what: &str, count: usize) {
         *self.mirrors.entry(what.to_owned()).or_default() += count;
+    }
+
+    pub(super) fn count_delivery(&mut self, kind: &str) {
+        *self.deliveries.entry(kind.to_owned()).or_default() += 1;
     }
 
     pub(super) fn report(&mut self, violation: &str, place: &str, record: String) {
@@ -75,6 +81,9 @@ impl fmt::Display for Statement {
         writeln!(f, "records: {}", listed(&self.fates))?;
         if !self.mirrors.is_empty() {
             writeln!(f, "mirrors: {}", listed(&self.mirrors))?;
+        }
+        if !self.deliveries.is_empty() {
+            writeln!(f, "deliveries: {}", listed(&self.deliveries))?;
         }
         for (violation, records) in &self.violations {
             writeln!(f, "{violation} ({}):", records.len())?;

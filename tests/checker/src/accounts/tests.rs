@@ -1,5 +1,6 @@
 //! Each rule, with a history that it explains and one that it does not.
 
+mod amqp;
 mod mirrors;
 
 use serde_json::{Value, json};
