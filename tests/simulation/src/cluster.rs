@@ -17,7 +17,8 @@ use tidelog_tier::Store;
 use tokio::time::sleep;
 use turmoil::Sim;
 
-use crate::clock::Clock;
+use crate::clock::{self, Clock};
+use crate::network::CLIENTS;
 use crate::tiering::Tiering;
 use crate::{disk, network};
 
@@ -39,13 +40,32 @@ const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// The boxed error type that the simulator requires from its hosts and clients.
 pub(crate) type AnyError = Box<dyn Error>;
 
-/// Brokers 1 to `count`, each on its own host.
+/// The brokers of a cluster, numbered from 1, each on its own host.
 pub(crate) struct Cluster {
+    name: ClusterName,
+    /// The hosts outside the cluster that call its brokers, or that its brokers call.
+    outside_hosts: Vec<String>,
     machines: Vec<Rc<SimulatedMachine>>,
     /// Whether the disks record their operations.
     is_traced: bool,
     /// The store of all brokers, if the topics are tiered.
     pub(crate) tiering: Option<Rc<Tiering>>,
+}
+
+/// What the names of a cluster's hosts start with.
+#[derive(Clone, Copy)]
+pub(crate) struct ClusterName(&'static str);
+
+/// How to start a cluster.
+pub(crate) struct Setup {
+    pub(crate) name: ClusterName,
+    pub(crate) brokers: u32,
+    /// The true time at the start of the simulation.
+    pub(crate) epoch: Duration,
+    /// Whether the disks record their operations.
+    pub(crate) is_traced: bool,
+    pub(crate) tiering: Option<Rc<Tiering>>,
+    pub(crate) mirror_sources_dir: Option<PathBuf>,
 }
 
 /// The simulated machine of one broker. It persists across restarts of the broker.
@@ -61,27 +81,51 @@ struct SimulatedMachine {
     fails_a_sync: Cell<bool>,
 }
 
-pub(crate) fn host(id: u32) -> String {
-    format!("broker-{id}")
+impl ClusterName {
+    /// The cluster that every run has.
+    pub(crate) const MAIN: Self = Self("broker");
+
+    /// The cluster that mirrors the main one.
+    pub(crate) const TARGET: Self = Self("target");
+
+    /// Returns the address of a broker.
+    pub(crate) fn address(self, id: u32) -> String {
+        format!("{}:{}", self.host(id), network::PORT)
+    }
+
+    /// Returns the addresses of brokers 1 to `count`.
+    pub(crate) fn addresses(self, count: u32) -> Vec<String> {
+        (1..=count).map(|id| self.address(id)).collect()
+    }
+
+    fn host(self, id: u32) -> String {
+        format!("{}-{id}", self.0)
+    }
 }
 
-/// Returns the address of a broker.
-pub(crate) fn address(id: u32) -> String {
-    format!("{}:{}", host(id), network::PORT)
+impl Default for Setup {
+    /// Returns the main cluster, with its founders alone.
+    fn default() -> Self {
+        Self {
+            name: ClusterName::MAIN,
+            brokers: FOUNDERS,
+            epoch: clock::EPOCH,
+            is_traced: false,
+            tiering: None,
+            mirror_sources_dir: None,
+        }
+    }
 }
 
 impl Cluster {
-    /// Starts `count` brokers with empty disks. A fourth broker, if any, stays down until `restart` starts it.
-    pub(crate) fn start(
-        sim: &mut Sim<'_>,
-        count: u32,
-        epoch: Duration,
-        is_traced: bool,
-        tiering: Option<Rc<Tiering>>,
-    ) -> Result<Self, AnyError> {
+    /// Starts brokers with empty disks. A fourth broker, if any, stays down until `restart` starts it.
+    pub(crate) fn start(sim: &mut Sim<'_>, setup: Setup) -> Result<Self, AnyError> {
+        let Setup { name, brokers, epoch, is_traced, tiering, mirror_sources_dir } = setup;
         tidelog_raft::block_in_place_on_this_thread();
+        tidelog_mirror::connect_on_this_thread(network::dial_source);
+
         let mut machines = Vec::new();
-        for id in 1..=count {
+        for id in 1..=brokers {
             let environment = SimulatedEnvironment::new(fastrand::u64(..));
             if is_traced {
                 environment.start_trace();
@@ -95,14 +139,35 @@ impl Cluster {
                 fails_a_sync: Cell::new(false),
             });
             machines.push(Rc::clone(&machine));
-            let settings = settings(id)?;
+            let mut settings = settings(name, id)?;
+            if let Some(dir) = &mirror_sources_dir {
+                settings.set_flag("mirror_sources_dir", &dir.to_string_lossy())?;
+            }
             let tiering = tiering.clone();
-            sim.host(host(id), move || serve(Rc::clone(&machine), settings.clone(), tiering.clone()));
+            sim.host(name.host(id), move || serve(Rc::clone(&machine), settings.clone(), tiering.clone()));
             if id > FOUNDERS {
-                sim.crash(host(id));
+                sim.crash(name.host(id));
             }
         }
-        Ok(Self { machines, is_traced, tiering })
+        Ok(Self { name, outside_hosts: vec![CLIENTS.to_owned()], machines, is_traced, tiering })
+    }
+
+    /// Makes the brokers of each cluster outside hosts of the other, so that faults also cut the links of a mirror.
+    pub(crate) fn link(&mut self, other: &mut Self) {
+        self.outside_hosts.extend(other.brokers().map(|id| other.host(id)));
+        other.outside_hosts.extend(self.brokers().map(|id| self.host(id)));
+    }
+
+    pub(crate) fn outside_hosts(&self) -> impl Iterator<Item = &str> {
+        self.outside_hosts.iter().map(String::as_str)
+    }
+
+    pub(crate) fn host(&self, id: u32) -> String {
+        self.name.host(id)
+    }
+
+    pub(crate) fn addresses(&self) -> Vec<String> {
+        self.name.addresses(*self.brokers().end())
     }
 
     pub(crate) fn brokers(&self) -> std::ops::RangeInclusive<u32> {
@@ -140,14 +205,14 @@ impl Cluster {
         }
         // Creating `next` has shut down the old environment, so the broker's tasks cannot write to the disk while they
         // are dropped here.
-        sim.crash(host(id));
+        sim.crash(self.host(id));
         *life = next;
         self.machine(id).fails_a_sync.set(false);
     }
 
     /// Starts a stopped broker.
     pub(crate) fn restart(&self, sim: &mut Sim<'_>, id: u32) {
-        sim.bounce(host(id));
+        sim.bounce(self.host(id));
     }
 
     /// Delays each operation of the broker's disk by a random time of at most `by`.
@@ -256,10 +321,10 @@ async fn serve(
     Ok(())
 }
 
-fn settings(id: u32) -> Result<Settings, AnyError> {
+fn settings(name: ClusterName, id: u32) -> Result<Settings, AnyError> {
     let mut settings = Settings::default();
-    let own = [("node_id", id.to_string()), ("advertise", address(id))];
-    let join = (id > 1).then(|| ("join", address(1)));
+    let own = [("node_id", id.to_string()), ("advertise", name.address(id))];
+    let join = (id > 1).then(|| ("join", name.address(1)));
     let equal = [
         ("data_dir", DATA_DIR.to_owned()),
         ("listen", format!("0.0.0.0:{}", network::PORT)),

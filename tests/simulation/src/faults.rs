@@ -10,10 +10,7 @@ use fastrand::Rng;
 use tidelog_prove::Recorder;
 use turmoil::Sim;
 
-use crate::cluster::{Cluster, FOUNDERS, host};
-
-/// The host of all clients.
-pub(crate) const CLIENTS: &str = "clients";
+use crate::cluster::{Cluster, FOUNDERS};
 
 /// Faults per run.
 const FAULTS: u32 = 8;
@@ -62,7 +59,7 @@ enum Fault {
     FailedSync(u32),
     /// A sealed segment is corrupt.
     Rot(u32),
-    /// Clients and a broker cannot reach each other.
+    /// A broker and the hosts outside its cluster cannot reach each other: clients, and the other side of a mirror.
     Unreachable(u32),
     /// The wall clock of a broker is ahead or behind.
     WrongClock(u32),
@@ -219,6 +216,7 @@ impl Fault {
 
     /// Starts the fault. Returns whether that was possible.
     fn begin(&self, sim: &mut Sim<'_>, cluster: &Cluster, random: &mut Rng) -> bool {
+        let host = |id| cluster.host(id);
         match self {
             Self::Killed(id) => cluster.kill(sim, *id),
             Self::PowerCut(ids) => ids.iter().for_each(|id| cluster.cut_power(sim, *id, random.u64(..))),
@@ -230,7 +228,7 @@ impl Fault {
             Self::FullDisk(id) => cluster.fill_disk(*id, random),
             Self::FailedSync(id) => cluster.fail_sync(*id, random),
             Self::Rot(id) => return cluster.rot(*id, random),
-            Self::Unreachable(id) => sim.partition(CLIENTS, host(*id)),
+            Self::Unreachable(id) => cluster.outside_hosts().for_each(|other| sim.partition(other, host(*id))),
             Self::WrongClock(id) => {
                 let error_ms = CLOCK_ERRORS_MS[random.usize(..CLOCK_ERRORS_MS.len())];
                 cluster.set_clock(*id, if random.bool() { error_ms } else { -error_ms });
@@ -245,6 +243,7 @@ impl Fault {
     }
 
     fn end(&self, sim: &mut Sim<'_>, cluster: &Cluster) {
+        let host = |id| cluster.host(id);
         match self {
             Self::Killed(id) | Self::Replaced(id) | Self::Missing(id) => cluster.restart(sim, *id),
             Self::PowerCut(ids) => ids.iter().for_each(|id| cluster.restart(sim, *id)),
@@ -261,7 +260,7 @@ impl Fault {
             Self::Rot(_) => {}
             Self::WrongClock(id) => cluster.set_clock(*id, 0),
             Self::OtherConfig(id) => cluster.reconfigure(sim, *id, false),
-            Self::Unreachable(id) => sim.repair(CLIENTS, host(*id)),
+            Self::Unreachable(id) => cluster.outside_hosts().for_each(|other| sim.repair(other, host(*id))),
         }
     }
 }
@@ -291,15 +290,19 @@ impl Faults {
         }
     }
 
+    /// Schedules the faults of a whole run, from now on. The first one deposes this leader.
+    pub(crate) fn full(leader: u32, cluster: &Cluster, replacements: Replacements, random: Rng) -> Self {
+        Self { victim: Some(leader), ..Self::new(Duration::ZERO, cluster, replacements, random) }
+    }
+
     /// Schedules a few short faults, from now on. The first one deposes this leader.
     pub(crate) fn short(leader: u32, cluster: &Cluster, replacements: Replacements, random: Rng) -> Self {
-        let faults = Self::new(Duration::ZERO, cluster, replacements, random);
-        Self { left: SHORT_FAULTS, speedup: SHORT_SPEEDUP, victim: Some(leader), ..faults }
+        Self { left: SHORT_FAULTS, speedup: SHORT_SPEEDUP, ..Self::full(leader, cluster, replacements, random) }
     }
 
     /// Schedules pairs of faults, from now on. The first one deposes this leader.
     pub(crate) fn paired(leader: u32, cluster: &Cluster, replacements: Replacements, random: Rng) -> Self {
-        Self { are_paired: true, victim: Some(leader), ..Self::new(Duration::ZERO, cluster, replacements, random) }
+        Self { are_paired: true, ..Self::full(leader, cluster, replacements, random) }
     }
 
     /// Returns when the last fault ended; `None` while faults are active or still to come.

@@ -8,9 +8,9 @@ use tidelog_checker::Status;
 use tidelog_client::{Client, NewTopic, Record};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{AnyError, Cluster, FOUNDERS, address, host};
-use crate::faults::CLIENTS;
-use crate::{PATIENCE, clock, network};
+use crate::cluster::{AnyError, Cluster, ClusterName, FOUNDERS, Setup};
+use crate::network::CLIENTS;
+use crate::{PATIENCE, network};
 
 /// It is long, so that the few milliseconds of the simulated disks and of the client's link hardly count.
 const ROUND_TRIP: Duration = Duration::from_millis(200);
@@ -40,10 +40,10 @@ pub(crate) fn run(seed: u64) -> Result<Status, AnyError> {
         .max_message_latency(Duration::from_millis(1))
         .tcp_capacity(4096)
         .build();
-    let cluster = Cluster::start(&mut sim, FOUNDERS, clock::EPOCH, false, None)?;
+    let cluster = Cluster::start(&mut sim, Setup::default())?;
     for broker in cluster.brokers() {
         for other in 1..broker {
-            sim.set_link_latency(host(broker), host(other), ROUND_TRIP / 2);
+            sim.set_link_latency(cluster.host(broker), cluster.host(other), ROUND_TRIP / 2);
         }
     }
     sim.client(CLIENTS, check_loads());
@@ -52,7 +52,7 @@ pub(crate) fn run(seed: u64) -> Result<Status, AnyError> {
 }
 
 async fn check_loads() -> Result<(), AnyError> {
-    let client = Client::builder(address(1)).connect_by(network::connect).connect().await?;
+    let client = Client::builder(ClusterName::MAIN.address(1)).connect_by(network::connect).connect().await?;
     for load in &LOADS {
         let topic = NewTopic::new(load.topic).partitions(1).replication_factor(FOUNDERS);
         // The other brokers may still be joining.

@@ -7,12 +7,15 @@
 //! |---|---|
 //! | `cluster` | brokers on simulated machines, and the faults that can affect them |
 //! | `faults` | chooses and schedules the faults |
+//! | `site` | a cluster with its faults, and the clients' view of it |
 //! | `clock` | the wall clocks of machines |
 //! | `disk` | runs simulated disks in simulated time |
 //! | `network` | connects brokers and clients through the simulated network |
 //! | `queues` | a short run with members of queues |
 //! | `transactions` | a short run with transactions |
 //! | `accounts` | a run in which rules remove records, with wrong clocks and configs |
+//! | `amqp` | a run with AMQP publishers and consumers |
+//! | `mirror` | a run with a second cluster, which mirrors the first |
 //! | `long_links` | a run without faults, which counts the round trips of an acknowledgement |
 //! | `store` | an object store with faults |
 //! | `tiering` | compares the state of tiered partitions with the store |
@@ -21,19 +24,21 @@
 #![forbid(unsafe_code)]
 
 mod accounts;
+mod amqp;
 mod clock;
 mod cluster;
 mod disk;
 mod faults;
 mod long_links;
+mod mirror;
 mod network;
 mod queues;
 mod replicas;
+mod site;
 mod store;
 mod tiering;
 mod transactions;
 
-use std::cell::Cell;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
@@ -44,17 +49,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use clap::Parser;
+use futures_util::future::try_join_all;
 use mad_turmoil::time::SimClocksGuard;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use tempfile::TempDir;
 use tidelog_checker::{Status, check, check_accounts};
-use tidelog_client::{BrokerId, Client};
 use tidelog_prove::{Clients, Recorder, Simulated, simulate_seeds};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use turmoil::Sim;
 
-use crate::cluster::{AnyError, Cluster, FOUNDERS, address};
-use crate::faults::{CLIENTS, Faults, Replacements};
+use crate::cluster::{AnyError, Cluster, ClusterName, FOUNDERS, Setup};
+use crate::faults::Faults;
+use crate::network::CLIENTS;
+use crate::site::{Connected, Schedule, Site};
 use crate::tiering::Tiering;
 
 /// Simulates a cluster under faults, and checks what its clients observed.
@@ -77,6 +85,12 @@ struct Arguments {
     /// Checks that each confirmed record is readable, settled, or removed by a rule that was due.
     #[arg(long, conflicts_with_all = ["queues", "transactions"])]
     accounts: bool,
+    /// Checks that AMQP consumers receive each confirmed message, and no other duplicates than AMQP allows.
+    #[arg(long, conflicts_with_all = ["queues", "transactions", "accounts", "tiered", "long_links"])]
+    amqp: bool,
+    /// Mirrors a topic to a second cluster, and checks that the copy has each record once, at its offset.
+    #[arg(long, conflicts_with_all = ["queues", "transactions", "accounts", "amqp", "tiered", "long_links"])]
+    mirror: bool,
     /// Tiers all topics, with little or no tail, on a store that fails.
     #[arg(long)]
     tiered: bool,
@@ -94,10 +108,28 @@ struct Arguments {
     log: bool,
 }
 
+impl Arguments {
+    /// Checks whether this is the default run, whose faults start at a fixed time.
+    const fn tests_groups(&self) -> bool {
+        !(self.queues || self.transactions || self.accounts || self.amqp || self.mirror)
+    }
+
+    /// Returns the faults of a run whose clients name the first victim.
+    const fn schedule(&self) -> Schedule {
+        if self.queues || self.transactions {
+            Faults::short
+        } else if self.accounts {
+            Faults::paired
+        } else {
+            Faults::full
+        }
+    }
+}
+
 /// Length of the fault-free periods at the start and the end of a run. Operations must succeed during them.
 const CALM: Duration = Duration::from_secs(7);
 
-/// In a short run, how long the producers keep sending after the last fault.
+/// In all runs but that of groups, how long the producers keep sending after the last fault.
 const SHORT_CALM: Duration = Duration::from_millis(300);
 
 /// Timeout of the whole run, in simulated time.
@@ -111,6 +143,8 @@ fn main() -> ExitCode {
         let filter = || tracing_subscriber::EnvFilter::from_default_env();
         std::thread::spawn(move || tracing_subscriber::fmt().with_env_filter(filter()).init()).join().ok();
     }
+    // Create the directory before the random numbers are seeded, or two runs of one seed would draw the same name.
+    let sources_dir = arguments.mirror.then(|| mirror::create_sources_dir().expect("a temporary file can be written"));
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(arguments.seed));
     fastrand::seed(arguments.seed);
     let _clocks = SimClocksGuard::init();
@@ -122,7 +156,7 @@ fn main() -> ExitCode {
         std::process::exit(101);
     }));
     let status = match &arguments.history {
-        Some(history) => simulate(&arguments, history),
+        Some(history) => simulate(&arguments, history, sources_dir.as_ref().map(TempDir::path)),
         None if arguments.long_links => long_links::run(arguments.seed),
         None => simulate_range(&arguments),
     };
@@ -145,6 +179,8 @@ fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
         (arguments.queues, "--queues"),
         (arguments.transactions, "--transactions"),
         (arguments.accounts, "--accounts"),
+        (arguments.amqp, "--amqp"),
+        (arguments.mirror, "--mirror"),
         (arguments.tiered, "--tiered"),
     ];
     let options: Vec<&str> = modes.into_iter().filter_map(|(is_chosen, option)| is_chosen.then_some(option)).collect();
@@ -161,13 +197,12 @@ fn simulate_range(arguments: &Arguments) -> Result<Status, AnyError> {
     })
 }
 
-fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
-    let is_short = arguments.queues || arguments.transactions;
+fn simulate(arguments: &Arguments, history: &Path, sources_dir: Option<&Path>) -> Result<Status, AnyError> {
     let mut of_faults = fastrand::Rng::with_seed(fastrand::u64(..));
     let network_seed = fastrand::u64(..);
     // The tick is the simulation's time step, and so the minimum latency of a message. Shorter ticks cost more CPU
     // time.
-    let tick = Duration::from_millis(fastrand::u64(if is_short || arguments.accounts { 4..=10 } else { 1..=10 }));
+    let tick = Duration::from_millis(fastrand::u64(if arguments.tests_groups() { 1..=10 } else { 4..=10 }));
     let latency = Duration::from_millis(fastrand::u64(1..20));
     let mut sim = turmoil::Builder::new()
         .rng_seed(network_seed)
@@ -177,105 +212,117 @@ fn simulate(arguments: &Arguments, history: &Path) -> Result<Status, AnyError> {
         .tcp_capacity(4096)
         .enable_random_order()
         .build();
-    // A fourth broker allows moves, but makes a run longer.
-    let has_three = arguments.queues || arguments.transactions && fastrand::bool();
-    let brokers = if has_three { FOUNDERS } else { fastrand::u32(3..=4) };
-    // The clients of queues compare the times of brokers with their own system time.
-    let epoch = if arguments.queues { Duration::ZERO } else { clock::EPOCH };
-    let tiering = arguments.tiered.then(|| Rc::new(Tiering::new(arguments.seed)));
-    let cluster = Cluster::start(&mut sim, brokers, epoch, arguments.trace.is_some(), tiering.clone())?;
+    let clusters = start_clusters(&mut sim, arguments, sources_dir)?;
+    let mut sites: Vec<Site> = clusters.into_iter().map(|cluster| Site::new(cluster, of_faults.fork())).collect();
+    let tiering = sites[0].cluster.tiering.clone();
+
     let now = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&now);
     let clock = move || turmoil::sim_elapsed().unwrap_or(Duration::from_micros(clock.load(Ordering::Relaxed)));
     let recorder = Arc::new(Recorder::create(history, clock)?);
     let over = watch::Sender::new(false);
-    let (of_clients, until) = (Arc::clone(&recorder), over.subscribe());
-    let addresses = cluster.brokers().map(address).collect::<Vec<_>>().join(",");
-    let replacements = Replacements::default();
-    let clients = connect(of_clients, addresses.clone(), replacements.clone(), until);
-    let victim = Rc::new(Cell::new(None));
-    let load = Load { addresses, brokers, hop: tick + latency, victim: Rc::clone(&victim), tiering };
-    sim.client(CLIENTS, load.run(arguments.clone(), clients));
-    let (mut faults, calm) = if is_short || arguments.accounts {
-        (None, SHORT_CALM)
-    } else {
-        (Some(Faults::new(CALM, &cluster, replacements.clone(), of_faults.fork())), CALM)
-    };
+    let connecting = sites.iter().map(|site| site.connect(Arc::clone(&recorder), over.subscribe())).collect();
+    sim.client(CLIENTS, run_clients(arguments.clone(), connecting, tick + latency, tiering.clone()));
 
+    let calm = if arguments.tests_groups() { CALM } else { SHORT_CALM };
+    if arguments.tests_groups() {
+        sites[0].schedule_at(CALM);
+    }
     let mut trace = arguments.trace.as_ref().map(File::create).transpose()?.map(BufWriter::new);
     loop {
         let is_finished = sim.step()?;
         now.store(u64::try_from(sim.elapsed().as_micros())?, Ordering::Relaxed);
         if let Some(trace) = &mut trace {
-            let lines = cluster.take_trace();
-            lines.iter().try_for_each(|line| writeln!(trace, "{} {line}", sim.elapsed().as_millis()))?;
+            let mut lines = sites.iter().flat_map(|site| site.cluster.take_trace());
+            lines.try_for_each(|line| writeln!(trace, "{} {line}", sim.elapsed().as_millis()))?;
         }
         if is_finished {
             break;
         }
-        if let Some(leader) = victim.take() {
-            let schedule = if is_short { Faults::short } else { Faults::paired };
-            faults = Some(schedule(leader, &cluster, replacements.clone(), of_faults.fork()));
+        for site in &mut sites {
+            site.act(&mut sim, arguments.schedule(), &recorder);
         }
-        let Some(faults) = &mut faults else { continue };
-        faults.act(&mut sim, &cluster, &recorder);
-        if faults.over_since().is_some_and(|since| sim.elapsed() >= since + calm) {
+        if sites.iter().all(|site| site.over_since().is_some_and(|since| sim.elapsed() >= since + calm)) {
             over.send_replace(true);
         }
     }
+
     recorder.finish()?;
-    let status = judge(arguments, history, &cluster, sim.elapsed())?;
-    Ok(cluster.tiering.as_ref().map_or(status, |tiering| tiering.judge(status)))
+    let status = judge(arguments, history, &sites, sim.elapsed())?;
+    Ok(tiering.map_or(status, |tiering| tiering.judge(status)))
 }
 
-/// What the clients know of a run.
-struct Load {
-    addresses: String,
-    brokers: u32,
-    /// The longest time that a message takes.
+/// Starts the main cluster, and with `sources_dir` also the target of a mirror.
+fn start_clusters(
+    sim: &mut Sim<'_>,
+    arguments: &Arguments,
+    sources_dir: Option<&Path>,
+) -> Result<Vec<Cluster>, AnyError> {
+    // A fourth broker allows moves, but makes a run longer.
+    let has_three = arguments.queues || arguments.mirror || arguments.transactions && fastrand::bool();
+    let brokers = if has_three { FOUNDERS } else { fastrand::u32(3..=4) };
+    // The clients of queues compare the times of brokers with their own system time. AMQP has one in each broker.
+    let epoch = if arguments.queues || arguments.amqp { Duration::ZERO } else { clock::EPOCH };
+    let is_traced = arguments.trace.is_some();
+    let tiering = arguments.tiered.then(|| Rc::new(Tiering::new(arguments.seed)));
+    let mut main = Cluster::start(sim, Setup { brokers, epoch, is_traced, tiering, ..Setup::default() })?;
+    let Some(dir) = sources_dir else { return Ok(vec![main]) };
+
+    let mirror_sources_dir = Some(dir.to_owned());
+    let setup = Setup { name: ClusterName::TARGET, is_traced, mirror_sources_dir, ..Setup::default() };
+    let mut target = Cluster::start(sim, setup)?;
+    main.link(&mut target);
+    Ok(vec![main, target])
+}
+
+/// Runs the clients that `arguments` select, and then the last checks of the store.
+///
+/// `hop` is the longest time that a message takes.
+async fn run_clients(
+    arguments: Arguments,
+    connecting: Vec<impl Future<Output = Result<Connected, AnyError>>>,
     hop: Duration,
-    /// The leader with which the faults start, once the clients have named it.
-    victim: Rc<Cell<Option<u32>>>,
     tiering: Option<Rc<Tiering>>,
-}
-
-impl Load {
-    /// Runs the clients that `arguments` select, and then the last checks of the store.
-    async fn run(
-        self,
-        arguments: Arguments,
-        connecting: impl Future<Output = Result<Clients, AnyError>>,
-    ) -> Result<(), AnyError> {
-        let Self { addresses, brokers, hop, victim, tiering } = self;
-        if let Some(tiering) = &tiering {
-            tiering.wait_for_brokers(FOUNDERS).await;
-        }
-        let clients = connecting.await?;
-        let client = clients.client.clone();
-        if arguments.queues {
-            queues::run(clients, addresses, hop, victim).await?;
-        } else if arguments.accounts {
-            accounts::run(clients, brokers, victim).await?;
-        } else if arguments.transactions {
-            transactions::run(clients, addresses, brokers, victim).await?;
-        } else {
-            use_cluster(clients).await?;
-        }
-        if let Some(tiering) = &tiering {
-            tiering.settle(&client).await?;
-        }
-        Ok(())
+) -> Result<(), AnyError> {
+    if let Some(tiering) = &tiering {
+        tiering.wait_for_brokers(FOUNDERS).await;
     }
+    let mut sites = try_join_all(connecting).await?.into_iter();
+    let main = sites.next().expect("every run has the main cluster");
+    let client = main.clients.client.clone();
+    let addresses = main.addresses.join(",");
+    let brokers = u32::try_from(main.addresses.len())?;
+
+    if let Some(target) = sites.next() {
+        mirror::run(main, target).await?;
+    } else if arguments.amqp {
+        amqp::run(main).await?;
+    } else if arguments.queues {
+        queues::run(main.clients, addresses, hop, main.victim).await?;
+    } else if arguments.accounts {
+        accounts::run(main.clients, brokers, main.victim).await?;
+    } else if arguments.transactions {
+        transactions::run(main.clients, addresses, brokers, main.victim).await?;
+    } else {
+        use_cluster(main.clients).await?;
+    }
+
+    if let Some(tiering) = &tiering {
+        tiering.settle(&client).await?;
+    }
+    Ok(())
 }
 
 /// Compares the replicas, checks the history, and prints the verdict.
-fn judge(arguments: &Arguments, history: &Path, cluster: &Cluster, elapsed: Duration) -> Result<Status, AnyError> {
-    if replicas::compare(&cluster.end_all())? == 0 {
-        return Err("no entry is on two replicas".into());
+fn judge(arguments: &Arguments, history: &Path, sites: &[Site], elapsed: Duration) -> Result<Status, AnyError> {
+    for site in sites {
+        if replicas::compare(&site.cluster.end_all())? == 0 {
+            return Err("no entry is on two replicas".into());
+        }
     }
     let history = BufReader::new(File::open(history)?);
     print!("seed {}, {:.1} s: ", arguments.seed, elapsed.as_secs_f64());
-    if arguments.accounts {
+    if arguments.accounts || arguments.amqp || arguments.mirror {
         let statement = check_accounts(history)?;
         print!("{statement}");
         return Ok(statement.status());
@@ -283,32 +330,6 @@ fn judge(arguments: &Arguments, history: &Path, cluster: &Cluster, elapsed: Dura
     let verdict = check(history)?;
     print!("{verdict}");
     Ok(verdict.status())
-}
-
-/// Asks the cluster to replace each broker that has lost its disk, so that the broker may rejoin with an empty one.
-async fn replace(client: Client, replacements: Replacements) {
-    loop {
-        if let Some(id) = replacements.next()
-            && client.admin().replace_broker(BrokerId::new(id)).await.is_ok()
-        {
-            replacements.note_done(id);
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
-}
-
-/// Connects to the cluster, and starts to replace brokers that lose their disks.
-async fn connect(
-    recorder: Arc<Recorder>,
-    addresses: String,
-    replacements: Replacements,
-    over: watch::Receiver<bool>,
-) -> Result<Clients, AnyError> {
-    let client = Client::builder(addresses).connect_by(network::connect).connect().await?;
-    let pause = Duration::from_millis(fastrand::u64(20..400));
-    let clients = Clients { recorder, client, connect: None, pause, over };
-    tokio::spawn(replace(clients.client.clone(), replacements));
-    Ok(clients)
 }
 
 /// Runs the clients until the faults are over, then reads all partitions.

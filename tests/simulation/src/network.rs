@@ -14,6 +14,9 @@ use tonic::transport::{Endpoint, Uri};
 use tower::service_fn;
 use turmoil::net::{TcpListener, TcpStream};
 
+/// The host of all clients.
+pub(crate) const CLIENTS: &str = "clients";
+
 /// The port of every broker.
 pub(crate) const PORT: u16 = 7420;
 
@@ -24,6 +27,11 @@ pub(crate) async fn connect(address: String) -> io::Result<TcpStream> {
 
 /// Connects a member of a queue to `host:port`.
 pub(crate) fn dial(address: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
+    async { Ok(Box::new(connect(address).await?) as _) }.boxed()
+}
+
+/// Connects a mirror to `host:port`.
+pub(crate) fn dial_source(address: String) -> BoxFuture<'static, io::Result<Box<dyn tidelog_mirror::Stream>>> {
     async { Ok(Box::new(connect(address).await?) as _) }.boxed()
 }
 

@@ -16,7 +16,8 @@ const SEEDS: u64 = 2;
 /// Number of seeds that run twice and must produce the same output.
 const REPEATED: u64 = 1;
 
-const MODES: [&[&str]; 4] = [&[], &["--queues"], &["--transactions"], &["--accounts", "--tiered"]];
+const MODES: [&[&str]; 6] =
+    [&[], &["--queues"], &["--transactions"], &["--accounts", "--tiered"], &["--amqp"], &["--mirror"]];
 
 /// How many seeds in a row may hold too little to judge. Which ones do changes with the code.
 const IDLE_MAX: u64 = 4;
@@ -68,6 +69,23 @@ fn simulated_clusters_keep_all_guarantees_under_faults() {
         failed.is_empty(),
         "reproduce each with cargo run -p tidelog-simulation -- SEED --history FILE: {failed:?}"
     );
+}
+
+#[test]
+fn amqp_clients_get_each_confirmed_message_under_faults() {
+    simulate_first(1, &["--amqp"]);
+}
+
+#[test]
+fn a_mirror_copies_each_record_to_its_offset_under_faults() {
+    simulate_first(1, &["--mirror"]);
+}
+
+#[test]
+#[ignore = "takes long; `just long` runs it"]
+fn amqp_and_mirrors_keep_all_guarantees_with_more_seeds() {
+    simulate_first(10, &["--amqp"]);
+    simulate_first(5, &["--mirror"]);
 }
 
 #[test]

@@ -38,8 +38,8 @@ const LAYERS: [(&str, &str, &str); 26] = [
     ("benches", "tidelog-benches", EVERYTHING),
 ];
 
-const EVERYTHING: &str =
-    "proto log state raft tier broker grpc kafka amqp server client checker prove testkit tokio tonic hyper prost";
+const EVERYTHING: &str = "proto log state raft tier broker grpc kafka amqp mirror server client checker prove testkit \
+    tokio tonic hyper prost";
 
 /// Libraries that only some layers may use. `tokio` also stands for `tokio-util`, and so on.
 const CONFINED: [&str; 5] = ["tokio", "tonic", "hyper", "prost", "openraft"];
