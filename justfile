@@ -28,12 +28,14 @@ slow:
 long:
     tests/prove/long
 
-# Simulate N clusters with consumer groups, and N each with queues, transactions and accounts
+# Simulate N clusters with consumer groups, and N each with queues, transactions, accounts, AMQP and a mirror
 simulate N='100':
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }}
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --queues
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --transactions
     cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --accounts
+    cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --amqp
+    cargo run --release --locked -p tidelog-simulation -- 0 --seeds {{ N }} --mirror
 
 # Compare N random runs of a log with its model, and print failing seeds
 model-cases N='100000':

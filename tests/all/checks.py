@@ -109,7 +109,7 @@ CHECKS = [
 
     Check("simulation/groups", 45, '"$SIMULATE" "$SEED" --seeds 20'),
     *(Check(f"simulation/{load}", 45, f'"$SIMULATE" "$SEED" --seeds 20 --{load}')
-      for load in ("queues", "transactions", "accounts")),
+      for load in ("queues", "transactions", "accounts", "amqp", "mirror")),
     *(Check(f"simulation/tiered-{load}", 45, f'"$SIMULATE" "$SEED" --seeds 10 --{load} --tiered')
       for load in ("queues", "transactions", "accounts")),
 

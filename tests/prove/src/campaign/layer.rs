@@ -43,6 +43,10 @@ pub(crate) enum Layer {
     Accounts,
     /// Simulates clusters with accounts, one per seed.
     AccountSeeds,
+    /// Simulates clusters with AMQP publishers and consumers, one per seed.
+    AmqpSeeds,
+    /// Simulates pairs of clusters with a mirror, one per seed.
+    MirrorSeeds,
     /// Crashes a single log on a simulated disk, with one run per seed.
     StorageSeeds,
     /// Runs coverage-guided fuzzing on all code that parses untrusted bytes.
@@ -95,6 +99,8 @@ impl Layer {
             Self::TransactionSeeds => cluster_seeds(&["--transactions"], seeds_done),
             Self::Accounts => prove(&["--accounts", "--faults", "30"]),
             Self::AccountSeeds => cluster_seeds(&["--accounts"], seeds_done),
+            Self::AmqpSeeds => cluster_seeds(&["--amqp"], seeds_done),
+            Self::MirrorSeeds => cluster_seeds(&["--mirror"], seeds_done),
             Self::StorageSeeds => storage_seeds(seeds_done),
             Self::Fuzz => {
                 let targets = said(&Command::new(FUZZ).arg("targets").output()?);
