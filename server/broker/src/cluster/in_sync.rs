@@ -19,6 +19,10 @@ use crate::replicas::health::troubles;
 /// How long a result is used again. The check needs no login, so its callers must not be able to load the cluster.
 const REUSE: Duration = Duration::from_secs(1);
 
+/// How long a broker must have been in sync. A single check can miss a partition whose leader is changing, and a
+/// new leader of release 0.4.0 needs 5 s to notice a follower that lags.
+const SETTLING: Duration = Duration::from_secs(6);
+
 /// How long another broker may take to answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -36,6 +40,8 @@ pub struct InSyncCheck {
 struct History {
     /// The last result, and its time.
     last: Option<(Result<(), String>, Instant)>,
+    /// The first of the latest checks in a row that found the broker in sync.
+    in_sync_since: Option<Instant>,
 }
 
 /// What one check has found.
@@ -69,9 +75,15 @@ impl History {
     /// Adds a finding, and returns the result of its check.
     fn judge(&mut self, finding: Finding, now: Instant) -> Result<(), String> {
         let result = match finding {
-            Finding::InSync => Ok(()),
+            Finding::InSync if now - *self.in_sync_since.get_or_insert(now) >= SETTLING => Ok(()),
+            Finding::InSync => {
+                Err(format!("the broker is in sync, but that must last {} s; ask again", SETTLING.as_secs()))
+            }
             Finding::Unknown(_) if matches!(self.last, Some((Ok(()), _))) => Ok(()),
-            Finding::Behind(reason) | Finding::Unknown(reason) => Err(reason),
+            Finding::Behind(reason) | Finding::Unknown(reason) => {
+                self.in_sync_since = None;
+                Err(reason)
+            }
         };
         self.last = Some((result.clone(), now));
         result
@@ -120,14 +132,28 @@ async fn describe(node: &Node, broker: BrokerId) -> Option<v1::DescribeBrokerRes
 mod tests {
     use super::*;
 
+    /// Returns whether each of these checks passes, if they are 5 s apart.
+    fn passes<const N: usize>(findings: [Finding; N]) -> [bool; N] {
+        let mut history = History::default();
+        let mut now = Instant::now();
+        findings.map(|finding| {
+            now += Duration::from_secs(5);
+            history.judge(finding, now).is_ok()
+        })
+    }
+
+    /// Regression: a broker that was far behind passed for 5 s after a change of the leader.
+    #[test]
+    fn a_broker_passes_only_after_it_has_stayed_in_sync() {
+        let behind = || Finding::Behind(String::new());
+        assert_eq!(passes([behind(), Finding::InSync, Finding::InSync, behind()]), [false; 4]);
+        assert_eq!(passes([Finding::InSync, Finding::InSync, Finding::InSync, behind()]), [false, false, true, false]);
+    }
+
     #[test]
     fn the_last_result_stands_while_nothing_is_known() {
         let unknown = || Finding::Unknown(String::new());
-        let findings = [unknown(), Finding::InSync, unknown(), Finding::Behind(String::new()), unknown()];
-
-        let mut history = History::default();
-        let passes = findings.map(|finding| history.judge(finding, Instant::now()).is_ok());
-
-        assert_eq!(passes, [false, true, true, false, false]);
+        let findings = [unknown(), Finding::InSync, Finding::InSync, Finding::InSync, unknown(), Finding::InSync];
+        assert_eq!(passes(findings), [false, false, false, true, true, true]);
     }
 }
