@@ -39,6 +39,10 @@ pub(super) struct Found<R> {
     pub(super) outage: Option<String>,
 }
 
+/// The times by which partitions are merged. Unlike timestamps, they never decrease within a partition.
+#[derive(Debug, Default)]
+pub(super) struct MergeTimes(BTreeMap<u32, i64>);
+
 impl<R> Found<R> {
     pub(super) fn new() -> Self {
         Self {
@@ -54,12 +58,23 @@ impl<R> Found<R> {
         }
     }
 
-    /// Returns the records in the order of their timestamps.
+    /// Merges the partitions by time. Each keeps the order of its offsets, because a download may be produced again.
     pub(super) fn rows(self) -> Vec<R> {
-        let mut records: Vec<_> = self.records.into_iter().collect();
-        // The sort is stable: records with equal timestamps stay in the order of partition and offset.
-        records.sort_by_key(|(_, (time_ms, _))| *time_ms);
-        records.into_iter().map(|(_, (_, rendered))| rendered).collect()
+        let mut times = MergeTimes::default();
+        let timed = |((partition, _), (timestamp_ms, row))| (times.next(partition, timestamp_ms), row);
+        let mut rows: Vec<_> = self.records.into_iter().map(timed).collect();
+        // The sort is stable: records with equal times stay in the order of partition and offset.
+        rows.sort_by_key(|(time_ms, _)| *time_ms);
+        rows.into_iter().map(|(_, row)| row).collect()
+    }
+}
+
+impl MergeTimes {
+    /// Returns the time of a partition's next record: the latest timestamp of that partition so far.
+    pub(super) fn next(&mut self, partition: u32, timestamp_ms: i64) -> i64 {
+        let latest_ms = self.0.entry(partition).or_insert(timestamp_ms);
+        *latest_ms = timestamp_ms.max(*latest_ms);
+        *latest_ms
     }
 }
 

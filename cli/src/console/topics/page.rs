@@ -159,6 +159,9 @@ async fn consumers_tab(view: View<'_>, topic: &TopicDescription) -> Markup {
 
 /// Lists the effective configs. Configs that are set on the topic itself come first.
 fn configs_tab(view: View<'_>, topic: &TopicDescription) -> Markup {
+    if !may(view, topic, Operation::DescribeConfigs) {
+        return html! { p.hint { "To see the configs, you need the permission describe-configs on this topic." } };
+    }
     let mut entries: Vec<&ConfigEntry> = topic.configs.iter().collect();
     entries.sort_by_key(|entry| entry.source != ConfigSource::Topic);
     let listed = entries.into_iter().map(|entry| Config {

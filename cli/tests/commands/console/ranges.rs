@@ -31,13 +31,13 @@ fn a_range_includes_its_start_and_excludes_its_end() {
     // Offset 4 has arrived late, and offset 2 comes from a clock that is ahead.
     let broker = broker_with([0, 10, 90, 30, 20, 40]);
     for (query, expected) in [
-        ("from=1&to=4", &["1", "3", "2"][..]),
+        ("from=1&to=4", &["1", "2", "3"][..]),
         ("to=2", &["0", "1"]),
-        ("from=-3&to=-1", &["4", "3"]),
+        ("from=-3&to=-1", &["3", "4"]),
         ("from=4&to=99", &["4", "5"]),
         ("from=2&to=2", &[]),
-        ("from=2026-03-01+12:10&to=2026-03-01+12:40&zone=UTC", &["1", "4", "3"]),
-        ("from=2026-03-01+17:40&to=2026-03-01+18:10&zone=%2B05:30", &["1", "4", "3"]),
+        ("from=2026-03-01+12:10&to=2026-03-01+12:40&zone=UTC", &["1", "3", "4"]),
+        ("from=2026-03-01+17:40&to=2026-03-01+18:10&zone=%2B05:30", &["1", "3", "4"]),
         ("from=@2026-03-01T12:10Z&to=2026-03-01T12:30Z&zone=-08:00", &["1", "4"]),
         ("from=3&to=2026-03-01T12:30Z", &["4"]),
         ("to=2026-03-01T12:30Z&filter=timestamp+%3E+1772366700000+||+timestamp+%3E+1772368500000", &["1", "4"]),
@@ -68,6 +68,41 @@ fn further_pages_and_downloads_keep_the_range() {
     // A relative time would mean another range by the time that the user follows the link.
     let relative = fetch(&broker, "/topics/t?to=-1h&zone=UTC");
     assert!(link(&relative, "Next").starts_with("?to=20"), "{}", link(&relative, "Next"));
+}
+
+/// Regression: a page had the first records that arrived, which were all of one partition.
+#[test]
+fn pages_merge_the_partitions_by_time() {
+    let broker = Broker::start();
+    broker.done("topic create t -p 3");
+    for partition in 0..3 {
+        let line = |second: i64| format!("{} {second}\n", NOON_MS + second * 1000);
+        let lines: String = (partition..750).step_by(3).map(line).collect();
+        broker.produce(&format!("t -p {partition} -f '%T %v'"), lines);
+    }
+
+    let mut page = fetch(&broker, "/topics/t?from=start");
+    let mut seconds: Vec<i64> = Vec::new();
+    loop {
+        seconds.extend(values(&page).iter().map(|value| value.parse::<i64>().unwrap()));
+        if !page.contains(">Next</a>") {
+            break;
+        }
+        page = fetch(&broker, &format!("/topics/t{}", link(&page, "Next")));
+    }
+
+    assert_eq!(seconds, Vec::from_iter(0..750));
+}
+
+/// Regression: a download was sorted by timestamps, so producing it again changed the last value of a key.
+#[test]
+fn a_partition_keeps_its_order_whatever_its_timestamps() {
+    let broker = broker_with([5, 3, 9, 1]);
+
+    assert_eq!(values(&fetch(&broker, "/topics/t?from=start")), ["0", "1", "2", "3"]);
+    let download = fetch(&broker, "/topics/t/records.csv?from=start");
+    let offsets: Vec<_> = download.lines().skip(1).map(|row| row.split(',').nth(2).unwrap()).collect();
+    assert_eq!(offsets, ["0", "1", "2", "3"]);
 }
 
 #[test]
