@@ -53,6 +53,9 @@ await browse(async ({ call, run, expect, says, show, press, follow, visit, inspe
   await type("36h");
   await key("Enter");
   await says("1 day 12 hours");
+  await follow("retention_ms");
+  await run(`Object.assign(document.querySelector("#change-configs select"), { value: "cleanup_policy" }).dispatchEvent(new Event("change"))`);
+  assert.equal(await value("#change-configs input"), "delete");
 
   // A picked time is in the browser's zone, where 12:10 UTC is 17:40.
   await visit("/topics/readings?from=2026-03-01+17:40&to=2026-02-01+17:43&zone=%2B05:30");

@@ -152,6 +152,9 @@ fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: &Sea
     }
     let more = if is_newest_first { search.older(&rest) } else { search.next(&rest) };
     let is_whole = ended == Ended::Complete && missing.is_empty();
+    // The next page of a range tries the missing partitions again.
+    let has_more = if is_newest_first { ended != Ended::Complete } else { !is_whole };
+    let is_unfinished_range = !is_newest_first && ended == Ended::OutOfTime;
     let is_all = is_whole && is_newest_first;
     let when_empty = if is_whole { "There are none." } else { "There are none so far." };
     html! {
@@ -163,7 +166,10 @@ fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: &Sea
                 @if !is_newest_first { " from there" }
                 @if ended == Ended::OutOfTime { " in " (time.as_secs()) " s" }
                 ", " (if is_newest_first { "newest" } else { "oldest" }) " first. "
-                @if ended != Ended::Complete { a href=(more) { (if is_newest_first { "Older" } else { "Next" }) } " " }
+                @if has_more { a href=(more) { (if is_newest_first { "Older" } else { "Next" }) } " " }
+                @if is_unfinished_range {
+                    a href=(search.longer(&rest)) { "Search on for " (LONG_SEARCH_TIME.as_secs()) " s" } " "
+                }
                 @if !is_all && !search.is_long { a href=(search.everything()) { "Search everything" } " " }
                 @if !rows.is_empty() {
                     span.downloads {
@@ -177,10 +183,13 @@ fn records(topic: &TopicDescription, mut found: Found<Vec<Markup>>, search: &Sea
                 }
             }
             @if let Some(absence) = absence { (absence) }
+            @if is_unfinished_range && topic.partitions.len() > 1 {
+                p.hint { "The time ran out, so the next page may have older records of other partitions." }
+            }
             (skipped)
             (stacked("Records", &row::COLUMNS, &rows, when_empty))
             @for missing in &missing { p.problem { "Not shown: " (missing) } }
-            @if ended != Ended::Complete && !rows.is_empty() {
+            @if has_more && !rows.is_empty() {
                 p.hint { a href=(more) { (if is_newest_first { "Older records" } else { "Next" }) } }
             }
         }

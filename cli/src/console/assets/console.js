@@ -169,6 +169,12 @@ document.querySelector("[aria-invalid]")?.focus();
 document.querySelector("[role=alert]")?.scrollIntoView({ block: "center" });
 if (document.querySelector("[data-live]")) setTimeout(refresh, REFRESH_MS);
 
+// The value follows the selected config. Otherwise the form would give one config the value of another.
+document.querySelector("#change-configs select[name=key]")?.addEventListener("change", ({ target }) => {
+  const link = [...document.querySelectorAll("#configs td a")].find(({ textContent }) => textContent === target.value);
+  target.form.elements.value.value = link?.closest("tr").querySelector(".config").textContent ?? "";
+});
+
 // A picker writes its time into the text field beside it, which is all that the form sends.
 for (const picker of document.querySelectorAll(".picker")) {
   const field = picker.parentElement.querySelector("input[name]");

@@ -58,7 +58,8 @@ pub(super) async fn find<R>(
         }
     }
 
-    let time_filter = range.time_filter();
+    // The search ends at the log end anyway. With that end, the filter also skips late records from before the start.
+    let time_filter = OffsetRange { to: range.to.or(Some(Place::End)), ..range }.time_filter();
     let mut page = Page::new(limits);
     let mut unread = ranges.clone();
     while !unread.is_empty() {
@@ -90,7 +91,7 @@ pub(super) async fn find<R>(
     let is_full = page.is_full();
     found.rest.extend(page.ends);
     found.looked_at = ranges.iter().map(|(number, (from, _))| found.rest[number].get() - from.get()).sum();
-    if is_full && found.looked_at < found.offsets {
+    if found.ended == Ended::Complete && is_full && found.looked_at < found.offsets {
         found.ended = Ended::Full;
     }
     for ((_, number, offset), (timestamp_ms, _, row)) in page.records {

@@ -126,6 +126,11 @@ impl<'a> Search<'a> {
         self.address(&[("next", rest)])
     }
 
+    /// Like [`Search::next`], with the time of a search of the whole topic.
+    pub(super) fn longer(&self, rest: &str) -> String {
+        self.address(&[("next", rest), ("all", "1")])
+    }
+
     /// Returns the URL of the next page of a backward search.
     pub(super) fn older(&self, rest: &str) -> String {
         self.address(&[("before", rest), ("all", if self.is_long { "1" } else { "" })])
