@@ -172,7 +172,7 @@ if (document.querySelector("[data-live]")) setTimeout(refresh, REFRESH_MS);
 // The value follows the selected config. Otherwise the form would give one config the value of another.
 document.querySelector("#change-configs select[name=key]")?.addEventListener("change", ({ target }) => {
   const link = [...document.querySelectorAll("#configs td a")].find(({ textContent }) => textContent === target.value);
-  target.form.elements.value.value = link?.closest("tr").querySelector(".config").textContent ?? "";
+  target.form.elements.value.value = link?.closest("td").nextElementSibling.textContent ?? "";
 });
 
 // A picker writes its time into the text field beside it, which is all that the form sends.
