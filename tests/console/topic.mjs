@@ -54,6 +54,7 @@ await browse(async ({ call, run, expect, says, show, press, follow, visit, inspe
   await key("Enter");
   await says("1 day 12 hours");
   await follow("retention_ms");
+  await hasFocus("#change-configs input");
   await run(`Object.assign(document.querySelector("#change-configs select"), { value: "cleanup_policy" }).dispatchEvent(new Event("change"))`);
   assert.equal(await value("#change-configs input"), "delete");
 
