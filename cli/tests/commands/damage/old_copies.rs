@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tidelog_client::{BrokerId, Client};
+use tidelog_client::{BrokerId, Client, PartitionDescription};
 use tidelog_testkit::{Broker, poll, within};
 
 use super::{address_of, dir_of, eventually, log_of, start, wait_for_alert};
@@ -167,6 +167,16 @@ fn begin_move(cluster: &DevCluster, brokers: [u32; 3]) {
     });
 }
 
+/// Asks the first of `brokers` whether the move to them has ended.
+fn has_settled_on(cluster: &DevCluster, brokers: [u32; 3]) -> bool {
+    let address = address_of(cluster, brokers[0]);
+    let described = tokio::runtime::Runtime::new()
+        .unwrap()
+        .block_on(async { Client::connect(address.as_str()).await.ok()?.admin().describe_topic("t").await.ok() });
+    let is_settled = |held: &PartitionDescription| !held.is_moving && held.replicas == brokers.map(BrokerId::new);
+    described.is_some_and(|topic| topic.partitions.iter().all(is_settled))
+}
+
 /// Pauses broker 2 with the only copy of a record, and moves its replica away. Returns the brokers in order.
 fn move_the_last_copy_away() -> (DevCluster, [Broker; 3]) {
     let (cluster, [second, third]) = three_brokers();
@@ -209,10 +219,12 @@ fn a_replica_that_is_moved_away_and_back_keeps_records_that_the_others_lack() {
     let dir = cluster.log_dir(2, 0);
     begin_move(&cluster, [3, 1, 2]);
     second.resume().unwrap();
+    // The broker may see the removal before the return, and then sets nothing aside. Either way, it deals with the old
+    // replica before it opens the new one. If its metadata are in conflict, it stops instead.
+    poll("the replica is back", || (second.has_exited() || has_settled_on(&cluster, [3, 1, 2])).then_some(()));
     poll("the broker has kept the old files for good, or has deleted them", || {
-        let log = log_of(&cluster, 2);
-        let is_fenced = second.has_exited();
-        (is_fenced || log.contains("may have the last copy") || log.contains("old files deleted")).then_some(())
+        let is_kept = second.has_exited() || log_of(&cluster, 2).contains("may have the last copy");
+        (is_kept || !dir.with_extension("damaged").exists()).then_some(())
     });
     assert!(stored_records(&dir).contains("acknowledged"));
 }
