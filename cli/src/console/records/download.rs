@@ -6,7 +6,8 @@ use tidelog_client::{Client, Offset};
 use tidelog_proto::text::Timestamp;
 use tidelog_server::transport::http::{Page, StatusCode};
 
-use super::found::{Ended, Found};
+use super::found::Ended;
+use super::onward::time_filter;
 use super::reader::{Limits, Reader};
 use super::search::Search;
 use crate::console::content::{Part, Readable, Schemas};
@@ -20,6 +21,16 @@ pub(super) const FORMATS: [(&str, &str); 2] = [("jsonl", "JSON"), ("csv", "CSV")
 
 /// The limits of a download. They are needed because the broker builds the whole file in memory.
 const LIMITS: Limits = Limits { records: 10_000, bytes: 16 * 1024 * 1024, time: Duration::from_secs(20) };
+
+/// What the last line of an incomplete download says.
+#[derive(Clone, Copy, Debug)]
+struct Incomplete {
+    looked_at: u64,
+    offsets: u64,
+    unreadable: u64,
+    /// Whether an open transaction hides records of the range.
+    is_held_back: bool,
+}
 
 /// Builds the download for a URL path; `None` if the path is not a download URL.
 pub(crate) async fn download(
@@ -55,7 +66,7 @@ async fn results(
     topic: &str,
     parameters: &Parameters,
     line: fn(&Readable) -> String,
-    incomplete: fn(&Found<String>) -> String,
+    last_line: fn(Incomplete) -> String,
 ) -> Result<String, FieldError> {
     let topic = client.admin().describe_topic(topic).await.map_err(FieldError::form)?;
     let search = Search::new(parameters)?;
@@ -64,10 +75,19 @@ async fn results(
         let bytes = line.len();
         (line, bytes)
     };
-    let found = search.run(&Reader::new(client, &topic, schemas), LIMITS, render).await?;
-    let is_decided = found.skipped.count == 0 && (found.outage.is_none() || search.text.is_empty());
-    let is_whole = found.ended == Ended::Complete && found.missing.is_empty() && is_decided;
-    let end = if is_whole { String::new() } else { incomplete(&found) };
+    let reader = Reader::new(client, &topic, schemas);
+    let found = search.run(&reader, LIMITS, render).await?;
+    if let Some(cause) = found.missing.first().filter(|_| found.looked_at == 0 && found.records.is_empty()) {
+        return Err(FieldError::form(cause));
+    }
+
+    let time_filter = search.range.and_then(time_filter);
+    let is_held_back = reader.may_have_record(&found.held_back, time_filter.as_deref()).await;
+    let unreadable = found.skipped.count;
+    let is_decided = unreadable == 0 && (found.outage.is_none() || search.text.is_empty());
+    let is_whole = found.ended == Ended::Complete && found.missing.is_empty() && is_decided && !is_held_back;
+    let incomplete = Incomplete { looked_at: found.looked_at, offsets: found.offsets, unreadable, is_held_back };
+    let end = if is_whole { String::new() } else { last_line(incomplete) };
     Ok(found.rows().concat() + &end)
 }
 
@@ -93,9 +113,10 @@ fn json(readable: &Readable) -> String {
     String::from_utf8_lossy(&line).into_owned()
 }
 
-fn incomplete_json(Found { looked_at, offsets, skipped, .. }: &Found<String>) -> String {
-    let unreadable = skipped.count;
-    format!("{{\"type\":\"incomplete\",\"looked_at\":{looked_at},\"offsets\":{offsets},\"unreadable\":{unreadable}}}\n")
+fn incomplete_json(Incomplete { looked_at, offsets, unreadable, is_held_back }: Incomplete) -> String {
+    let counts = format!("\"looked_at\":{looked_at},\"offsets\":{offsets},\"unreadable\":{unreadable}");
+    let held_back = if is_held_back { ",\"open_transaction\":true" } else { "" };
+    format!("{{\"type\":\"incomplete\",{counts}{held_back}}}\n")
 }
 
 const CSV_HEADINGS: &str = "time,partition,offset,key,value,headers,encoding\r\n";
@@ -133,9 +154,10 @@ fn csv(readable: &Readable) -> String {
     format!("{time},{partition},{offset},{key},{value},{headers},{notes}\r\n")
 }
 
-fn incomplete_csv(Found { looked_at, offsets, skipped, .. }: &Found<String>) -> String {
-    let unreadable = if skipped.count > 0 { format!("; unreadable values: {}", skipped.count) } else { String::new() };
-    cell(&format!("incomplete: searched {looked_at} of {offsets} offsets{unreadable}")) + "\r\n"
+fn incomplete_csv(Incomplete { looked_at, offsets, unreadable, is_held_back }: Incomplete) -> String {
+    let unreadable = if unreadable > 0 { format!("; unreadable values: {unreadable}") } else { String::new() };
+    let held_back = if is_held_back { "; an open transaction hides later records" } else { "" };
+    cell(&format!("incomplete: searched {looked_at} of {offsets} offsets{unreadable}{held_back}")) + "\r\n"
 }
 
 /// Quotes text as a CSV cell. If the text starts like a formula, even after spaces, an apostrophe is prepended so that

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tidelog_client::Offset;
 
+use super::reader::Ranges;
 use crate::console::content::Skipped;
 
 /// Offsets by partition.
@@ -32,6 +33,8 @@ pub(super) struct Found<R> {
     pub(super) rest: Places,
     /// For each partition, the offset from which the "Follow" button polls for new records.
     pub(super) follow: Places,
+    /// The offsets that the search leaves out, because they follow the start of an open transaction.
+    pub(super) held_back: Ranges,
     /// Partitions that could not be read, with the error.
     pub(super) missing: Vec<String>,
     pub(super) skipped: Skipped,
@@ -52,6 +55,7 @@ impl<R> Found<R> {
             looked_at: 0,
             rest: Places::new(),
             follow: Places::new(),
+            held_back: Ranges::new(),
             missing: Vec::new(),
             skipped: Skipped::default(),
             outage: None,

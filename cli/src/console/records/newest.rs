@@ -12,7 +12,7 @@ use tidelog_client::Offset;
 use tokio::time::Instant;
 
 use super::found::{Ended, Found, Places};
-use super::reader::{Limits, Ranges, Reader, WHOLE_LOG};
+use super::reader::{Limits, Located, Ranges, Reader, WHOLE_LOG};
 use crate::console::content::{Query, Readable};
 use crate::console::request::FieldError;
 
@@ -42,9 +42,12 @@ pub(super) async fn find<R>(
 ) -> Result<Found<R>, FieldError> {
     let deadline = Instant::now() + limits.time;
     let mut found = Found::new();
+    let Located { stable, held_back } = reader.locate(partitions, WHOLE_LOG, limits, &mut found.missing).await;
+    found.held_back = held_back;
+    found.held_back.retain(|number, _| !before.contains_key(number));
     // The offset range of each partition that remains to be searched. Its end moves down with each window.
     let mut left = Ranges::new();
-    for (number, (start, end)) in reader.ranges(partitions, WHOLE_LOG, limits, &mut found.missing).await {
+    for (number, (start, end)) in stable {
         let top = before.get(&number).map_or(end, |before| end.min(*before));
         found.offsets += end.get().saturating_sub(start.get());
         found.looked_at += end.get().saturating_sub(top.get().max(start.get()));

@@ -9,7 +9,7 @@ use tidelog_client::Offset;
 use tokio::time::Instant;
 
 use super::found::{Ended, Found, MergeTimes, Places};
-use super::reader::{Limits, Ranges, Reader};
+use super::reader::{Limits, Located, Ranges, Reader};
 use crate::console::content::{Query, Readable};
 use crate::console::request::FieldError;
 use crate::views::error::RequestError;
@@ -42,14 +42,15 @@ pub(super) async fn find<R>(
     let mut found = Found::new();
     found.rest.clone_from(next);
     let mut ranges = Ranges::new();
-    let stored = reader.ranges(partitions, range, limits, &mut found.missing).await;
+    let Located { stable, held_back } = reader.locate(partitions, range, limits, &mut found.missing).await;
+    found.held_back = held_back;
     for (field, place) in [("from", Some(range.from)), ("to", range.to)] {
         if let Some(Place::Offset(number)) = place {
-            check_not_time(number, stored.values().map(|(_, end)| *end))
+            check_not_time(number, stable.values().map(|(_, end)| *end))
                 .map_err(|error| FieldError::new(field, RequestError::from(error)))?;
         }
     }
-    for (number, (from, end)) in stored {
+    for (number, (from, end)) in stable {
         let from = next.get(&number).copied().unwrap_or(from);
         found.rest.insert(number, from);
         if from < end {
@@ -58,8 +59,7 @@ pub(super) async fn find<R>(
         }
     }
 
-    // The search ends at the log end anyway. With that end, the filter also skips late records from before the start.
-    let time_filter = OffsetRange { to: range.to.or(Some(Place::End)), ..range }.time_filter();
+    let time_filter = time_filter(range);
     let mut page = Page::new(limits);
     let mut unread = ranges.clone();
     while !unread.is_empty() {
@@ -99,6 +99,12 @@ pub(super) async fn find<R>(
     }
     found.follow.clone_from(&found.rest);
     Ok(found)
+}
+
+/// Returns the filter on timestamps that the records of a range pass, if it has a time as a bound.
+pub(super) fn time_filter(range: OffsetRange) -> Option<String> {
+    // The search ends at the log end anyway. With that end, the filter also skips late records from before the start.
+    OffsetRange { to: range.to.or(Some(Place::End)), ..range }.time_filter()
 }
 
 impl<R> Page<R> {

@@ -1,11 +1,12 @@
 //! Reads ranges of offsets for a console page.
 
 use std::collections::BTreeMap;
+use std::iter::zip;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use tidelog_client::{Client, DecodeLimits, IsolationLevel, Offset, OutOfRange, Position, TopicDescription};
-use tokio::time::{Instant, sleep, timeout_at};
+use tidelog_client::{Client, Consumer, DecodeLimits, IsolationLevel, Offset, OutOfRange, Position, TopicDescription};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::found::Places;
 use crate::console::content::{Codec, Query, Readable, RecordFilter, Schemas, Skipped};
@@ -41,6 +42,15 @@ pub(super) struct Limits {
 
 /// The offsets to read in each partition: start inclusive, end exclusive.
 pub(super) type Ranges = BTreeMap<u32, (Offset, Offset)>;
+
+/// The offsets of a range, split where the oldest open transaction of each partition begins.
+#[derive(Debug, Default)]
+pub(super) struct Located {
+    /// The offsets that a search reads.
+    pub(super) stable: Ranges,
+    /// The offsets after them, for the partitions that have any.
+    pub(super) held_back: Ranges,
+}
 
 /// How far [`Reader::read`] got in each partition.
 #[derive(Debug, Default)]
@@ -78,13 +88,13 @@ impl<'a> Reader<'a> {
 
     /// Returns the offsets of `range` in each partition. A partition that does not answer is reported in `missing`,
     /// and leaves a third of the time for reading the others.
-    pub(super) async fn ranges(
+    pub(super) async fn locate(
         &self,
         partitions: &[u32],
         range: OffsetRange,
         limits: Limits,
         missing: &mut Vec<String>,
-    ) -> Ranges {
+    ) -> Located {
         let deadline = Instant::now() + limits.time * 2 / 3;
         let separately = async {
             sleep(LOOKUP_PATIENCE).await;
@@ -92,35 +102,65 @@ impl<'a> Reader<'a> {
             stream::iter(partitions.to_vec()).map(look_up).buffered(LOOKUPS_MAX).collect::<Vec<_>>().await
         };
         let answers = tokio::select! {
-            Ok(ranges) = self.look_up(partitions, range) => return ranges,
+            Ok(located) = self.look_up(partitions, range) => return located,
             answers = separately => answers,
         };
-        let mut ranges = Ranges::new();
+        let mut located = Located::default();
         for (number, answer) in partitions.iter().zip(answers) {
             match answer {
-                Ok(Ok(range)) => ranges.extend(range),
+                Ok(Ok(Located { stable, held_back })) => {
+                    located.stable.extend(stable);
+                    located.held_back.extend(held_back);
+                }
                 Ok(Err(error)) => missing.push(format!("partition {number}: {error}")),
                 Err(_) => missing.push(format!("partition {number}: no leader has answered in time")),
             }
         }
-        ranges
+        located
     }
 
-    async fn look_up(&self, partitions: &[u32], range: OffsetRange) -> Result<Ranges, RequestError> {
+    async fn look_up(&self, partitions: &[u32], range: OffsetRange) -> Result<Located, RequestError> {
         let admin = self.client.admin();
-        let at = |place| offsets_at(&admin, self.topic.name.as_str(), partitions, place, IsolationLevel::ReadCommitted);
-        let starts = at(range.from).await?;
-        let mut ends = at(Place::End).await?;
+        let at = |place, isolation| offsets_at(&admin, self.topic.name.as_str(), partitions, place, isolation);
+        // The high watermarks come first, so that records that arrive between the lookups do not count as held back.
+        let mut ends = at(Place::End, IsolationLevel::ReadUncommitted).await?;
+        let starts = at(range.from, IsolationLevel::ReadCommitted).await?;
+        let mut stable_ends = at(Place::End, IsolationLevel::ReadCommitted).await?;
         // A time does not lower the end: timestamps may be out of order, so any later offset can still be in the range.
-        if let Some(to) = range.to.filter(|to| !matches!(to, Place::Time(_))) {
-            ends = ends.into_iter().zip(at(to).await?).map(|(end, to)| end.min(to)).collect();
+        if let Some(to) = range.to.filter(|to| !matches!(to, Place::Time(_) | Place::End)) {
+            let limits = at(to, IsolationLevel::ReadCommitted).await?;
+            for offsets in [&mut ends, &mut stable_ends] {
+                zip(offsets, &limits).for_each(|(end, limit)| *end = (*end).min(*limit));
+            }
         }
-        Ok(partitions.iter().copied().zip(starts.into_iter().zip(ends)).collect())
+
+        let mut located = Located::default();
+        for (place, &number) in partitions.iter().enumerate() {
+            located.stable.insert(number, (starts[place], stable_ends[place]));
+            let first_held = starts[place].max(stable_ends[place]);
+            if first_held < ends[place] {
+                located.held_back.insert(number, (first_held, ends[place]));
+            }
+        }
+        Ok(located)
+    }
+
+    /// Checks whether offsets that are held back have a record that passes `time_filter`; `true` if that stays unknown.
+    pub(super) async fn may_have_record(&self, held_back: &Ranges, time_filter: Option<&str>) -> bool {
+        if held_back.is_empty() {
+            return false;
+        }
+        let Ok(mut consumer) = self.consumer(IsolationLevel::ReadUncommitted, time_filter, held_back).await else {
+            return true;
+        };
+        let is_empty = matches!(timeout(RECORD_TIMEOUT, consumer.next()).await, Ok(None));
+        drop(consumer.close().await);
+        !is_empty
     }
 
     /// Reads a single record; `None` if there is none at this offset.
     pub(super) async fn record(&self, partition: u32, offset: Offset) -> Result<Option<Readable>, FieldError> {
-        let stored = self.look_up(&[partition], WHOLE_LOG).await.map_err(FieldError::form)?;
+        let stored = self.look_up(&[partition], WHOLE_LOG).await.map_err(FieldError::form)?.stable;
         if !stored.values().any(|(start, end)| (*start..*end).contains(&offset)) {
             return Ok(None);
         }
@@ -148,19 +188,12 @@ impl<'a> Reader<'a> {
         deadline: Instant,
         mut take: impl FnMut(Readable) -> bool,
     ) -> Result<Pass, FieldError> {
-        let limits = DecodeLimits { decompressed_bytes_max: BATCH_BYTES_MAX, ..DecodeLimits::DEFAULT };
-        let mut builder = self.client.consumer().out_of_range(OutOfRange::Earliest).decode_limits(limits);
-        builder = builder.isolation_level(IsolationLevel::ReadCommitted).buffer_bytes(BUFFER_BYTES);
-        builder = match (query.for_brokers(&self.codec), time_filter) {
-            (Some(filter), Some(times)) => builder.filter(format!("{times} && ({filter})").as_str()),
-            (Some(filter), None) | (None, Some(filter)) => builder.filter(filter),
-            (None, None) => builder,
+        let filter = match (query.for_brokers(&self.codec), time_filter) {
+            (Some(filter), Some(times)) => Some(format!("{times} && ({filter})")),
+            (filter, times) => filter.or(times).map(str::to_owned),
         };
+        let mut consumer = self.consumer(IsolationLevel::ReadCommitted, filter.as_deref(), ranges).await?;
         let topic = self.topic.name.as_str();
-        for (partition, (from, end)) in ranges {
-            builder = builder.assign_until(topic, *partition, Position::Offset(*from), *end);
-        }
-        let mut consumer = builder.build().await.map_err(FieldError::form)?;
         let (mut pass, mut is_ended, mut stopped) = (Pass::default(), false, Vec::new());
         let mut record_filter = RecordFilter::new(query, &self.codec);
         loop {
@@ -203,5 +236,23 @@ impl<'a> Reader<'a> {
         }
         drop(consumer.close().await);
         Ok(Pass { skipped: record_filter.skipped, ..pass })
+    }
+
+    async fn consumer(
+        &self,
+        isolation: IsolationLevel,
+        filter: Option<&str>,
+        ranges: &Ranges,
+    ) -> Result<Consumer, FieldError> {
+        let limits = DecodeLimits { decompressed_bytes_max: BATCH_BYTES_MAX, ..DecodeLimits::DEFAULT };
+        let mut builder = self.client.consumer().out_of_range(OutOfRange::Earliest).decode_limits(limits);
+        builder = builder.isolation_level(isolation).buffer_bytes(BUFFER_BYTES);
+        if let Some(filter) = filter {
+            builder = builder.filter(filter);
+        }
+        for (partition, (from, end)) in ranges {
+            builder = builder.assign_until(self.topic.name.as_str(), *partition, Position::Offset(*from), *end);
+        }
+        builder.build().await.map_err(FieldError::form)
     }
 }

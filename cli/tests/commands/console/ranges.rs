@@ -1,8 +1,11 @@
 //! Reading records between two offsets or times, and the links of offsets.
 
+use tidelog_testkit::poll;
+
 use super::{encoded, fetch};
 use crate::broker::Broker;
 use crate::http::{get, text};
+use crate::transactions;
 
 /// 2026-03-01T12:00:00Z.
 const NOON_MS: i64 = 1_772_366_400_000;
@@ -104,6 +107,27 @@ fn a_partition_keeps_its_order_whatever_its_timestamps() {
     let download = fetch(&broker, "/topics/t/records.csv?from=start");
     let offsets: Vec<_> = download.lines().skip(1).map(|row| row.split(',').nth(2).unwrap()).collect();
     assert_eq!(offsets, ["0", "1", "2", "3"]);
+}
+
+/// Regression: a download ended before an open transaction, and looked complete.
+#[test]
+fn a_download_says_if_an_open_transaction_hides_records_of_its_range() {
+    let broker = broker_with([0, 10]);
+    let mut transaction = transactions::open(&broker, "undecided");
+    broker.produce("t -f '%T %v'", format!("{} late\n", NOON_MS + 20 * 60_000));
+    let download = |format, query| fetch(&broker, &format!("/topics/t/records.{format}?{query}"));
+
+    for query in ["", "from=start", "to=end", "from=1&to=4", "from=3", "to=2026-03-01T12:30Z"] {
+        assert!(download("jsonl", query).ends_with("\"open_transaction\":true}\n"), "{query}");
+        assert!(download("csv", query).ends_with("an open transaction hides later records\"\r\n"), "{query}");
+    }
+    for query in ["to=2", "before=0:2", "to=2026-03-01T12:15Z"] {
+        assert_eq!(download("jsonl", query).lines().count(), 2, "{query}");
+    }
+
+    drop(transaction.0.stdin.take());
+    assert_eq!(transaction.wait(), 0);
+    poll("the download is complete", || (download("jsonl", "").lines().count() == 4).then_some(()));
 }
 
 #[test]

@@ -62,6 +62,8 @@ fn each_path_serves_what_the_rules_of_its_caller_allow() {
     for path in RECORDS.split(' ') {
         assert!(get(&broker, path, &root).1.contains("confidential"), "{path}");
     }
+    let (code, cause) = get(&broker, "/topics/salaries/records.csv", &monitor);
+    assert!(code == 400 && cause.contains("read"), "a refused download must not look like a file: {code} {cause}");
     assert_eq!(status("/connections", &nothing), 403);
     let names_users = |header: &str| get(&broker, "/connections", header).1.contains("<td>root</td>");
     assert!(names_users(&root) && !names_users(&monitor));
