@@ -41,9 +41,15 @@ impl Running {
 
     /// Shuts the broker down cleanly, and starts it again at the same address.
     pub(crate) async fn restart(self) -> Self {
+        self.restart_after(async {}).await
+    }
+
+    /// Like [`Running::restart`], but the broker stays down until `outage` ends.
+    pub(crate) async fn restart_after(self, outage: impl Future<Output = ()>) -> Self {
         let Self { broker, dir } = self;
         let address = broker.address().to_string();
         broker.stop().await.expect("a clean shutdown");
+        outage.await;
         let broker = start_broker(&Platform::default(), &dir.path().join("data"), &[("listen", &address)]).await;
         Self { broker, dir }
     }

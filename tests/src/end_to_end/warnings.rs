@@ -16,7 +16,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use super::queues::steps::until;
+use super::queues::steps::{self, accept, submit, until};
 use crate::running::{PATIENCE, Running, next, send};
 
 /// The warnings of the clients on one thread.
@@ -26,11 +26,16 @@ pub(super) struct Warnings(Arc<Mutex<Vec<u8>>>);
 impl Warnings {
     /// Collects the warnings of this thread, until the result is dropped.
     pub(super) fn collect(&self) -> (DefaultGuard, Dispatch) {
+        self.collect_from(Level::WARN)
+    }
+
+    /// Like [`Warnings::collect`], for the events of `level` and above.
+    fn collect_from(&self, level: Level) -> (DefaultGuard, Dispatch) {
         // While `tracing` knows only one subscriber, a thread without it can disable an event for all threads.
         let second = Dispatch::new(NoSubscriber::default());
         let warnings = self.clone();
         let lines = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(move || warnings.clone());
-        let of_client = Targets::new().with_target("tidelog_client", Level::WARN);
+        let of_client = Targets::new().with_target("tidelog_client", level);
         (tracing_subscriber::registry().with(lines).with(of_client).set_default(), second)
     }
 
@@ -103,6 +108,22 @@ async fn a_producer_warns_during_an_outage_and_gives_up_when_another_cluster_ans
     let _other_cluster = Running::start(&[("listen", &address)]).await;
     let error = timeout(PATIENCE, delivery).await.unwrap().unwrap_err();
     assert!(error.to_string().contains("belongs to cluster"), "{error}");
+}
+
+/// Regression: an outage never ended, so brief ones that followed each other were logged as one of 10 s.
+#[tokio::test]
+async fn the_outage_of_a_queue_member_ends_when_its_leader_answers() {
+    let events = Warnings::default();
+    let _collecting = events.collect_from(Level::INFO);
+    let (running, _client, queue) = steps::start(&[]).await;
+    let mut consumer = queue.consumer().build();
+    submit(&queue, Record::task("before")).await;
+    accept(&mut consumer, 1).await;
+
+    let _running = running.restart_after(events.wait_for("cannot read, retrying")).await;
+    submit(&queue, Record::task("after")).await;
+    assert_eq!(accept(&mut consumer, 1).await, ["after"]);
+    events.wait_for("reading resumed").await;
 }
 
 /// Regression: the state stayed `Reading`, and nothing was logged.

@@ -89,6 +89,8 @@ pub(crate) struct MemberTask {
     retries: BTreeMap<Timer, (u32, Instant)>,
     /// Set while a proxy member waits for the brokers to give back their credit.
     withdrawal: Option<oneshot::Sender<()>>,
+    /// The brokers whose last stream has failed, until they answer again.
+    failed: BTreeSet<BrokerId>,
     outage: events::Outage,
     /// While the application is stalled, the member asks for no records, and lets its locks expire.
     stall: Stall,
@@ -120,6 +122,7 @@ impl MemberTask {
             timers: BTreeMap::new(),
             retries: BTreeMap::new(),
             withdrawal: None,
+            failed: BTreeSet::new(),
             outage: events::Outage::default(),
             is_stopped: false,
             is_closing: false,
@@ -301,6 +304,7 @@ impl MemberTask {
                 self.open_stream(broker, Arc::clone(address));
             }
         }
+        self.end_outage_if_connected();
         Ok(())
     }
 
@@ -308,6 +312,14 @@ impl MemberTask {
     fn note_outage(&mut self, cause: &dyn Display) {
         if self.settings.requested.is_none() {
             self.outage.note_failure("queue member", cause);
+        }
+    }
+
+    /// Ends an outage once each partition has a leader that works, so that brief outages do not add up to a long one.
+    fn end_outage_if_connected(&mut self) {
+        let works = |leader: &BrokerId| self.streams.address(*leader).is_some() && !self.failed.contains(leader);
+        if self.routes.iter().all(Option::is_some) && self.leaders.iter().all(works) {
+            self.outage.end("queue member");
         }
     }
 
@@ -355,11 +367,17 @@ impl MemberTask {
         }
         let broker = event.broker;
         match event.message {
-            Ok(message) => self.take_message(broker, message),
+            Ok(message) => {
+                if self.failed.remove(&broker) {
+                    self.end_outage_if_connected();
+                }
+                self.take_message(broker, message);
+            }
             Err(error) => {
                 if error.is_retriable() {
                     events::stream_lost("queue member", &error);
                 }
+                self.failed.insert(broker);
                 self.close_stream(broker);
                 self.back_off(Timer::Reconnect(broker));
                 // Only an error from a leader can be fatal. A follower may refuse the stream merely because it has not
