@@ -150,8 +150,9 @@ async fn a_paused_or_killed_member_loses_its_partitions_and_no_record_is_skipped
     let paused_at = Instant::now();
     other.wait_until_reading(PARTITIONS);
     let waited = witness.running_time(paused_at, Instant::now());
-    // On an idle machine the wait exceeds the session timeout by less than a second.
-    assert!(waited < SESSION + Duration::from_secs(5), "{waited:?}");
+    // An idle machine needs 11 s, and a busy one 16 s. The limit only tells the session timeout from the rebalance
+    // timeout, which is a minute.
+    assert!(waited < 3 * SESSION, "{waited:?}");
 
     // The removed member joins again, and then replaces the other one.
     silent.process.signal(Signal::CONT);
