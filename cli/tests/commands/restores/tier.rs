@@ -548,6 +548,32 @@ fn a_compacted_partition_starts_without_a_damaged_object_once_that_is_accepted()
     assert!(metrics.contains("{what=\"object\",reason=\"damaged\"} 1"), "{metrics}");
 }
 
+/// Regression: the partition stayed offline, although it lacked no record and the dry run had not warned.
+#[test]
+fn a_compacted_partition_starts_without_a_missing_object_that_has_no_records() {
+    let store = Store::new();
+    let old = store.cluster();
+    old.done("topic create orders -p 1 -c segment_ms=1 -c cleanup_policy=compact");
+    old.produce("orders -z none -f %k:%v", "1:kept\n2:kept\n3:kept\n");
+    // The entries of a queue fill segments that have no records.
+    old.done("queue create jobs --topic orders --start earliest");
+    for _ in 0..3 {
+        old.done("queue consume jobs -n 1");
+    }
+    poll("the topic is tiered", || (old.run("topic alter orders -c tiered=true").code == 0).then_some(()));
+    wait_until_uploaded(&old, 3);
+    old.end(Signal::KILL);
+    let has_records = |path: &PathBuf| String::from_utf8_lossy(&fs::read(path).unwrap()).contains("kept");
+    let empty: Vec<PathBuf> = store.ending_at(3).filter(|path| !has_records(path)).collect();
+    assert!(!empty.is_empty());
+    empty.iter().for_each(|path| fs::remove_file(path).unwrap());
+
+    let new = store.cluster();
+    let restored = new.run("tier restore");
+    assert_eq!(restored.code, 0, "{restored:?}");
+    assert_eq!(new.done("consume orders -o :end"), "kept\nkept\nkept\n");
+}
+
 /// Regression: the restore showed the offsets of the deleted copy, and no loss.
 #[test]
 fn a_compacted_topic_that_is_no_longer_tiered_is_reported_as_empty() {

@@ -85,7 +85,8 @@ async fn newest_manifest(node: &Node, identity: LogIdentity) -> Result<Option<Ma
     restorable::uncopied(bucket, origin, identity.partition, is_compacted).await
 }
 
-/// Downloads an object of a compacted log. Returns `None` for a damaged one, if the topic's config accepts that loss.
+/// Downloads an object of a compacted log. Returns `None` for a damaged one, if it has no records or the topic's
+/// config accepts their loss.
 async fn copied_part(
     node: &Node,
     identity: LogIdentity,
@@ -97,10 +98,14 @@ async fn copied_part(
         Err(error) if error.is_damage() => error,
         part => return part.map(Some).map_err(io::Error::other),
     };
-    let topic = node.metadata.state().borrow().topic(identity.topic_id).cloned();
-    let topic = topic.ok_or(io::ErrorKind::Interrupted)?;
     let start = row.span.start.offset;
     let end = row.span.end.offset;
+    // An object without offsets has no records, so the partition loses nothing with it.
+    if start == end {
+        return Ok(None);
+    }
+    let topic = node.metadata.state().borrow().topic(identity.topic_id).cloned();
+    let topic = topic.ok_or(io::ErrorKind::Interrupted)?;
     if node.defaults().settings(&topic.configs).skips_damaged_copy {
         tracing::error!(partition = %identity, %start, %end, %cause, "records skipped by tier_skip_damaged_copy");
         node.plane.metrics.removals().count(Removal::DamagedCopySkipped, 1);
