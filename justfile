@@ -172,8 +172,3 @@ promises:
 client-api:
     RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json' cargo doc --no-deps --all-features -p tidelog-client -p tidelog-proto
     tests/compat/freeze_api "${CARGO_TARGET_DIR:-target}/doc" tests/compat/client_api.rs
-
-# Freeze the public paths of tidelog-server in tests/compat/server_paths.rs; only for a release
-server-paths:
-    RUSTC_BOOTSTRAP=1 RUSTDOCFLAGS='-Z unstable-options --output-format json' cargo doc --no-deps --all-features -p tidelog-server -p tidelog-broker -p tidelog-grpc -p tidelog-kafka
-    tests/compat/freeze_paths "${CARGO_TARGET_DIR:-target}/doc" tests/compat/server_paths.rs

@@ -84,7 +84,7 @@ CHECKS = [
     Check("compat/upgrade", 30, 'tests/compat/upgrade "$RELEASED" "$TIDELOG"', f"{ACCOUNTS} PROVE"),
     Check("compat/upgrade-0.3", 30, 'tests/compat/upgrade "$OLDER_RELEASE" "$TIDELOG"', f"{ACCOUNTS} PROVE"),
     Check("compat/moves", 10, 'tests/compat/moves "$OLDER_RELEASE" "$TIDELOG"'),
-    Check("compat/embed", 45, "tests/compat/embed", "compiler"),
+    Check("compat/programs", 45, "tests/compat/programs", "compiler"),
 
     Check("faults/slice", 30, 'tests/prove/slice "$TIDELOG"', "strace PROVE"),
     Check("faults/accounts", 30, 'tests/prove/accounts "$TIDELOG"', f"{ACCOUNTS} PROVE"),

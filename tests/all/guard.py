@@ -21,7 +21,7 @@ OTHER_SCRIPTS = {
     "packaging/prerm": "is part of the Debian package",
     "tests/all/run": "runs the rows",
     "tests/compat/batches.py": "is part of tests/compat/make",
-    "tests/compat/freeze_*": "record the API of a release",
+    "tests/compat/freeze_api": "records the API of a release",
     "tests/compat/make": "records the data of a release",
     "tests/console/pictures*": "renew the screenshots in the manual",
     "tests/harness/*": "are modules for the scripts of several folders",
@@ -76,7 +76,7 @@ RECIPES = {
     "web/console": "console",
 }
 # Recipes that write files, or run other checks.
-OTHER_RECIPES = "api-code api-listing check-all ci client-api default documents fix kafka-code promises server-paths"
+OTHER_RECIPES = "api-code api-listing check-all ci client-api default documents fix kafka-code promises"
 
 
 def scripts() -> set[str]:

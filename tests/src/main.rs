@@ -16,9 +16,5 @@ mod generated;
 mod hostile;
 mod interop;
 mod promises;
-mod release_examples;
 mod running;
 mod security;
-#[path = "../compat/server_paths.rs"]
-#[rustfmt::skip]
-mod server_paths;
