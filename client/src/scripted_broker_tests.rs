@@ -196,7 +196,6 @@ fn answers<Q: 'static, T: Send + 'static>(
     Response::new(Box::pin(requests.into_inner().flat_map(answers)))
 }
 
-#[tonic::async_trait]
 impl Broker for Scripted {
     type ProduceStream = Answers<v1::ProduceResponse>;
     type FetchStream = Answers<v1::FetchResponse>;

@@ -3,8 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tidelog_proto::api::grpc::server::{self, Answer, HttpRequest, MessageLimits};
 use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::admin_server::{Admin as AdminService, AdminServer};
+use tidelog_proto::api::v1::admin_client::{CREATE_TOPICS, DESCRIBE_TOPICS};
 use tidelog_proto::error_code::ErrorCode;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
@@ -16,14 +17,23 @@ use crate::{Backoff, Client};
 
 /// A fake broker that answers `CreateTopics` with the errors in `refusals` first, then with success. `DescribeTopics`
 /// reports every topic as unknown.
+#[derive(Clone)]
 struct Scripted {
     refusals: Arc<Mutex<Vec<ErrorCode>>>,
 }
 
-#[tonic::async_trait]
-impl AdminService for Scripted {
+impl Scripted {
+    fn serve(self, request: HttpRequest) -> Answer {
+        let limits = MessageLimits::default();
+        match request.uri().path() {
+            path if path == CREATE_TOPICS.path() => server::unary(request, limits, |request| self.create_topics(request)),
+            path if path == DESCRIBE_TOPICS.path() => server::unary(request, limits, |request| self.describe_topics(request)),
+            _ => server::unimplemented(),
+        }
+    }
+
     async fn create_topics(
-        &self,
+        self,
         request: Request<v1::CreateTopicsRequest>,
     ) -> Result<Response<v1::CreateTopicsResponse>, Status> {
         let topic = request.into_inner().topics.remove(0);
@@ -41,7 +51,7 @@ impl AdminService for Scripted {
     }
 
     async fn describe_topics(
-        &self,
+        self,
         _: Request<v1::DescribeTopicsRequest>,
     ) -> Result<Response<v1::DescribeTopicsResponse>, Status> {
         let error = v1::Error::new(ErrorCode::UnknownTopicOrPartition, "scripted");
@@ -56,8 +66,9 @@ async fn start(refusals: Vec<ErrorCode>) -> (Admin, Arc<Mutex<Vec<ErrorCode>>>) 
     let refusals = Arc::new(Mutex::new(refusals));
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = incoming.local_addr().unwrap().to_string();
-    let service = AdminServer::new(Scripted { refusals: Arc::clone(&refusals) });
-    tokio::spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
+    let scripted = Scripted { refusals: Arc::clone(&refusals) };
+    let service = tower::service_fn(move |request| scripted.clone().serve(request));
+    tokio::spawn(Server::builder().serve_with_incoming(service, incoming));
     let backoff = Backoff { initial: Duration::from_millis(1), max: Duration::from_millis(1) };
     let shared: Arc<Cluster> = Client::builder(address).backoff(backoff).retries_max(2).unconnected().unwrap();
     (Admin::new(shared), refusals)

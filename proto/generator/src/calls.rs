@@ -4,8 +4,6 @@
 //! a variant of those types in `server/grpc`. They are comments and not options, because an option would add an import
 //! to the files that users compile.
 
-use std::fmt::Write as _;
-
 use prost_build::Service;
 
 /// The calls of the standard services that a broker also serves.
@@ -40,15 +38,7 @@ pub(crate) fn table(services: &[Service]) -> Result<String, String> {
         code += &row(service, method, callers, usage, needs);
     }
     code += "];\n";
-
-    code.extend(services.iter().filter(|service| has_default_handlers(service)).map(method_names));
     Ok(code)
-}
-
-/// Checks whether the trait of a service gets default handlers, with which a new call breaks no implementation. A service
-/// with a stream gets none, because tonic would then remove the released type of that stream.
-pub(crate) fn has_default_handlers(service: &Service) -> bool {
-    !service.methods.iter().any(|method| method.server_streaming)
 }
 
 fn row(service: &str, method: &str, callers: &str, usage: &str, needs: &str) -> String {
@@ -56,19 +46,6 @@ fn row(service: &str, method: &str, callers: &str, usage: &str, needs: &str) -> 
         "    Call {{ service: {service:?}, method: {method:?}, callers: Callers::{callers}, usage: Usage::{usage}, \
          needs: {needs:?} }},\n"
     )
-}
-
-/// Returns an enum of the calls of a service, with which the broker shows that it handles them all.
-fn method_names(service: &Service) -> String {
-    let name = &service.proto_name;
-    let mut code = format!("\n/// The calls of `{name}`, for [`handles_all`](crate::handles_all).\n");
-    code += "#[derive(Clone, Copy, Debug)]\n";
-    code += "#[allow(non_camel_case_types, reason = \"the names are those of the trait's methods\")]\n";
-    _ = writeln!(code, "pub enum {name}Call {{");
-    for method in &service.methods {
-        _ = writeln!(code, "    {},", method.name);
-    }
-    code + "}\n"
 }
 
 impl Terms {

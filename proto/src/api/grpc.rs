@@ -1,15 +1,17 @@
-//! Unary calls by a method's constant, which give a client one loop for all retries, and the HTTP bodies that stream
-//! record batches.
+//! What the generated clients and servers share, and the HTTP bodies that stream record batches. A unary call by a
+//! method's constant gives a client one loop for all retries.
 
 #[cfg(feature = "client")]
-mod client;
-pub(crate) mod codec;
+pub mod client;
+mod codec;
 pub(super) mod message_stream;
 mod payload;
 mod pieces;
 #[cfg(feature = "server")]
 pub mod raw_body;
 pub(super) mod received;
+#[cfg(feature = "server")]
+pub mod server;
 #[cfg(all(test, feature = "client", feature = "server"))]
 mod tests;
 

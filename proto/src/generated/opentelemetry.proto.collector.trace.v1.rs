@@ -180,312 +180,131 @@ impl StatusCode {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `TraceService`.
 #[cfg(feature = "client")]
 pub mod trace_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `Export`.
-    pub const EXPORT: Method<
+    pub const EXPORT: client::Method<
         super::ExportTraceServiceRequest,
         super::ExportTraceServiceResponse,
-    > = Method::new("/opentelemetry.proto.collector.trace.v1.TraceService/Export");
+    > = client::Method::new(
+        "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
+    );
     /// Takes spans.
     #[derive(Debug, Clone)]
     pub struct TraceServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> TraceServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> TraceServiceClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> TraceServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            TraceServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Hands some spans over.
         pub async fn export(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportTraceServiceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportTraceServiceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "opentelemetry.proto.collector.trace.v1.TraceService",
-                        "Export",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ExportTraceServiceResponse>, tonic::Status> {
+            EXPORT.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `TraceService`.
 #[cfg(feature = "server")]
 pub mod trace_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with TraceServiceServer.
-    #[async_trait]
-    pub trait TraceService: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "opentelemetry.proto.collector.trace.v1.TraceService";
+    /// Takes spans.
+    pub trait TraceService: Send + Sync + 'static {
         /// Hands some spans over.
-        async fn export(
+        fn export(
             &self,
             request: tonic::Request<super::ExportTraceServiceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportTraceServiceResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ExportTraceServiceResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
-    /// Takes spans.
+    /// Passes each call to its handler in [`TraceService`].
     #[derive(Debug)]
     pub struct TraceServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> TraceServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for TraceServiceServer<T>
-    where
-        T: TraceService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/opentelemetry.proto.collector.trace.v1.TraceService/Export" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportSvc<T: TraceService>(pub Arc<T>);
-                    impl<
-                        T: TraceService,
-                    > tonic::server::UnaryService<super::ExportTraceServiceRequest>
-                    for ExportSvc<T> {
-                        type Response = super::ExportTraceServiceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportTraceServiceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as TraceService>::export(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for TraceServiceServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "opentelemetry.proto.collector.trace.v1.TraceService";
     impl<T> tonic::server::NamedService for TraceServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: TraceService> tonic::codegen::Service<server::HttpRequest>
+    for TraceServiceServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/opentelemetry.proto.collector.trace.v1.TraceService/Export" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.export(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }

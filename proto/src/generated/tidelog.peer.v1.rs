@@ -47,93 +47,39 @@ pub struct RelayResponse {
     #[prost(uint32, repeated, tag = "1")]
     pub refused: ::prost::alloc::vec::Vec<u32>,
 }
-/// Generated client implementations.
+/// The client of `Amqp`.
 #[cfg(feature = "client")]
 pub mod amqp_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `Relay`.
-    pub const RELAY: Method<super::RelayRequest, super::RelayResponse> = Method::new(
+    pub const RELAY: client::Method<super::RelayRequest, super::RelayResponse> = client::Method::new(
         "/tidelog.peer.v1.Amqp/Relay",
     );
     /// Calls between the AMQP listeners of brokers. Since cluster version 3.
     #[derive(Debug, Clone)]
     pub struct AmqpClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> AmqpClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> AmqpClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AmqpClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AmqpClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Passes messages to the exclusive queues of a broker, or waits until it knows a declaration. May be repeated.
         ///
@@ -143,211 +89,91 @@ pub mod amqp_client {
         pub async fn relay(
             &mut self,
             request: impl tonic::IntoRequest<super::RelayRequest>,
-        ) -> std::result::Result<tonic::Response<super::RelayResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Amqp/Relay",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Amqp", "Relay"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::RelayResponse>, tonic::Status> {
+            RELAY.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Amqp`.
 #[cfg(feature = "server")]
 pub mod amqp_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AmqpServer.
-    #[async_trait]
-    pub trait Amqp: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Amqp";
+    /// Calls between the AMQP listeners of brokers. Since cluster version 3.
+    pub trait Amqp: Send + Sync + 'static {
         /// Passes messages to the exclusive queues of a broker, or waits until it knows a declaration. May be repeated.
         ///
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: essential.
-        async fn relay(
+        fn relay(
             &self,
             request: tonic::Request<super::RelayRequest>,
-        ) -> std::result::Result<tonic::Response<super::RelayResponse>, tonic::Status> {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RelayResponse>, tonic::Status>,
+        > + Send;
     }
-    /// Calls between the AMQP listeners of brokers. Since cluster version 3.
+    /// Passes each call to its handler in [`Amqp`].
     #[derive(Debug)]
     pub struct AmqpServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> AmqpServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AmqpServer<T>
-    where
-        T: Amqp,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.peer.v1.Amqp/Relay" => {
-                    #[allow(non_camel_case_types)]
-                    struct RelaySvc<T: Amqp>(pub Arc<T>);
-                    impl<T: Amqp> tonic::server::UnaryService<super::RelayRequest>
-                    for RelaySvc<T> {
-                        type Response = super::RelayResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RelayRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Amqp>::relay(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RelaySvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for AmqpServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Amqp";
     impl<T> tonic::server::NamedService for AmqpServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Amqp> tonic::codegen::Service<server::HttpRequest> for AmqpServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.peer.v1.Amqp/Relay" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.relay(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// Requests the description of a broker. A caller from the same cluster can also announce its current address.
@@ -972,98 +798,45 @@ pub struct NotLeader {
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
 }
-/// Generated client implementations.
+/// The client of `Peer`.
 #[cfg(feature = "client")]
 pub mod peer_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `Describe`.
-    pub const DESCRIBE: Method<super::DescribeRequest, super::DescribeResponse> = Method::new(
-        "/tidelog.peer.v1.Peer/Describe",
-    );
+    pub const DESCRIBE: client::Method<
+        super::DescribeRequest,
+        super::DescribeResponse,
+    > = client::Method::new("/tidelog.peer.v1.Peer/Describe");
     /// The method `Propose`.
-    pub const PROPOSE: Method<super::ProposeRequest, super::ProposeResponse> = Method::new(
+    pub const PROPOSE: client::Method<super::ProposeRequest, super::ProposeResponse> = client::Method::new(
         "/tidelog.peer.v1.Peer/Propose",
     );
     /// Protocol between the brokers of a cluster. It is not part of the public API: clients never call it, and it changes
     /// with the cluster version.
     #[derive(Debug, Clone)]
     pub struct PeerClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> PeerClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> PeerClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PeerClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            PeerClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Describes the broker that listens at this address. The only call that does not require an `Introduction`.
         ///
@@ -1073,26 +846,8 @@ pub mod peer_client {
         pub async fn describe(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Peer/Describe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Peer", "Describe"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeResponse>, tonic::Status> {
+            DESCRIBE.call(&mut self.grpc, request.into_request()).await
         }
         /// Exchanges Raft messages of all groups. Requests of one group are processed in order; answers are sent as soon as
         /// they are ready. The first message in each direction contains only the sender's `Introduction`.
@@ -1103,25 +858,13 @@ pub mod peer_client {
         pub async fn link(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Requests>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::Answers>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> Result<tonic::Response<tonic::Streaming<super::Answers>>, tonic::Status> {
+            client::streaming(
+                    &mut self.grpc,
+                    "/tidelog.peer.v1.Peer/Link",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Peer/Link",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("tidelog.peer.v1.Peer", "Link"));
-            self.inner.streaming(req, path, codec).await
         }
         /// Installs a snapshot of a group. Used when the leader's log no longer has the entries that the receiver lacks.
         ///
@@ -1131,23 +874,13 @@ pub mod peer_client {
         pub async fn install_state(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::StatePart>,
-        ) -> std::result::Result<tonic::Response<super::StateInstalled>, tonic::Status> {
-            self.inner
-                .ready()
+        ) -> Result<tonic::Response<super::StateInstalled>, tonic::Status> {
+            client::client_streaming(
+                    &mut self.grpc,
+                    "/tidelog.peer.v1.Peer/InstallState",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Peer/InstallState",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Peer", "InstallState"));
-            self.inner.client_streaming(req, path, codec).await
         }
         /// Streams committed entries of a partition's log as they are stored, for replicas that cannot get them by
         /// replication.
@@ -1158,26 +891,13 @@ pub mod peer_client {
         pub async fn read_log(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadLogRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::LogPart>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
+        ) -> Result<tonic::Response<tonic::Streaming<super::LogPart>>, tonic::Status> {
+            client::server_streaming(
+                    &mut self.grpc,
+                    "/tidelog.peer.v1.Peer/ReadLog",
+                    request.into_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Peer/ReadLog",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Peer", "ReadLog"));
-            self.inner.server_streaming(req, path, codec).await
         }
         /// Proposes a command to the metadata group. The receiver must be the leader of the group.
         ///
@@ -1187,61 +907,36 @@ pub mod peer_client {
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ProposeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Peer/Propose",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Peer", "Propose"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ProposeResponse>, tonic::Status> {
+            PROPOSE.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Peer`.
 #[cfg(feature = "server")]
 pub mod peer_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
-    #[async_trait]
-    pub trait Peer: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Peer";
+    /// Protocol between the brokers of a cluster. It is not part of the public API: clients never call it, and it changes
+    /// with the cluster version.
+    pub trait Peer: Send + Sync + 'static {
         /// Describes the broker that listens at this address. The only call that does not require an `Introduction`.
         ///
         /// Permissions: nothing for the IDs of cluster and broker; the cluster secret for more.
         /// Callers: everyone.
         /// Usage: essential.
-        async fn describe(
+        fn describe(
             &self,
             request: tonic::Request<super::DescribeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Link method.
-        type LinkStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::Answers, tonic::Status>,
-            >
-            + std::marker::Send
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DescribeResponse>, tonic::Status>,
+        > + Send;
+        /// The responses of `Link`.
+        type LinkStream: server::Stream<Item = Result<super::Answers, tonic::Status>>
+            + Send
             + 'static;
         /// Exchanges Raft messages of all groups. Requests of one group are processed in order; answers are sent as soon as
         /// they are ready. The first message in each direction contains only the sender's `Introduction`.
@@ -1249,24 +944,26 @@ pub mod peer_server {
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: stream.
-        async fn link(
+        fn link(
             &self,
             request: tonic::Request<tonic::Streaming<super::Requests>>,
-        ) -> std::result::Result<tonic::Response<Self::LinkStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::LinkStream>, tonic::Status>,
+        > + Send;
         /// Installs a snapshot of a group. Used when the leader's log no longer has the entries that the receiver lacks.
         ///
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: essential.
-        async fn install_state(
+        fn install_state(
             &self,
             request: tonic::Request<tonic::Streaming<super::StatePart>>,
-        ) -> std::result::Result<tonic::Response<super::StateInstalled>, tonic::Status>;
-        /// Server streaming response type for the ReadLog method.
-        type ReadLogStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::LogPart, tonic::Status>,
-            >
-            + std::marker::Send
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::StateInstalled>, tonic::Status>,
+        > + Send;
+        /// The responses of `ReadLog`.
+        type ReadLogStream: server::Stream<Item = Result<super::LogPart, tonic::Status>>
+            + Send
             + 'static;
         /// Streams committed entries of a partition's log as they are stored, for replicas that cannot get them by
         /// replication.
@@ -1274,355 +971,110 @@ pub mod peer_server {
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: stream.
-        async fn read_log(
+        fn read_log(
             &self,
             request: tonic::Request<super::ReadLogRequest>,
-        ) -> std::result::Result<tonic::Response<Self::ReadLogStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::ReadLogStream>, tonic::Status>,
+        > + Send;
         /// Proposes a command to the metadata group. The receiver must be the leader of the group.
         ///
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: essential.
-        async fn propose(
+        fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ProposeResponse>, tonic::Status>,
+        > + Send;
     }
-    /// Protocol between the brokers of a cluster. It is not part of the public API: clients never call it, and it changes
-    /// with the cluster version.
+    /// Passes each call to its handler in [`Peer`].
     #[derive(Debug)]
     pub struct PeerServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> PeerServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for PeerServer<T>
-    where
-        T: Peer,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.peer.v1.Peer/Describe" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::DescribeRequest>
-                    for DescribeSvc<T> {
-                        type Response = super::DescribeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::describe(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Peer/Link" => {
-                    #[allow(non_camel_case_types)]
-                    struct LinkSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::StreamingService<super::Requests>
-                    for LinkSvc<T> {
-                        type Response = super::Answers;
-                        type ResponseStream = T::LinkStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::Requests>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::link(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LinkSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Peer/InstallState" => {
-                    #[allow(non_camel_case_types)]
-                    struct InstallStateSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::ClientStreamingService<super::StatePart>
-                    for InstallStateSvc<T> {
-                        type Response = super::StateInstalled;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::StatePart>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::install_state(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InstallStateSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.client_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Peer/ReadLog" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadLogSvc<T: Peer>(pub Arc<T>);
-                    impl<
-                        T: Peer,
-                    > tonic::server::ServerStreamingService<super::ReadLogRequest>
-                    for ReadLogSvc<T> {
-                        type Response = super::LogPart;
-                        type ResponseStream = T::ReadLogStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadLogRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::read_log(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadLogSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Peer/Propose" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProposeSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::ProposeRequest>
-                    for ProposeSvc<T> {
-                        type Response = super::ProposeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProposeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Peer>::propose(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProposeSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for PeerServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Peer";
     impl<T> tonic::server::NamedService for PeerServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Peer> tonic::codegen::Service<server::HttpRequest> for PeerServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.peer.v1.Peer/Describe" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Peer/Link" => {
+                    server::streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.link(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Peer/InstallState" => {
+                    server::client_streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.install_state(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Peer/ReadLog" => {
+                    server::server_streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.read_log(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Peer/Propose" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.propose(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// A partition of a topic, or of `__coordinator`.
@@ -1707,105 +1159,51 @@ pub struct CheckTransactionResponse {
     #[prost(bool, tag = "2")]
     pub finished: bool,
 }
-/// Generated client implementations.
+/// The client of `Participation`.
 #[cfg(feature = "client")]
 pub mod participation_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `JoinTransaction`.
-    pub const JOIN_TRANSACTION: Method<
+    pub const JOIN_TRANSACTION: client::Method<
         super::JoinTransactionRequest,
         super::JoinTransactionResponse,
-    > = Method::new("/tidelog.peer.v1.Participation/JoinTransaction");
+    > = client::Method::new("/tidelog.peer.v1.Participation/JoinTransaction");
     /// The method `ApplyOutcome`.
-    pub const APPLY_OUTCOME: Method<
+    pub const APPLY_OUTCOME: client::Method<
         super::ApplyOutcomeRequest,
         super::ApplyOutcomeResponse,
-    > = Method::new("/tidelog.peer.v1.Participation/ApplyOutcome");
+    > = client::Method::new("/tidelog.peer.v1.Participation/ApplyOutcome");
     /// The method `CheckTransaction`.
-    pub const CHECK_TRANSACTION: Method<
+    pub const CHECK_TRANSACTION: client::Method<
         super::CheckTransactionRequest,
         super::CheckTransactionResponse,
-    > = Method::new("/tidelog.peer.v1.Participation/CheckTransaction");
+    > = client::Method::new("/tidelog.peer.v1.Participation/CheckTransaction");
     /// Calls between the coordinator of a transaction and its participants: the partitions that hold its records, offsets or
     /// accepts. Since cluster version 3. Every call may be repeated.
     #[derive(Debug, Clone)]
     pub struct ParticipationClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> ParticipationClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> ParticipationClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ParticipationClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ParticipationClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Asks the coordinator for the number of the transaction that a partition is about to begin.
         ///
@@ -1815,28 +1213,8 @@ pub mod participation_client {
         pub async fn join_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::JoinTransactionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Participation/JoinTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("tidelog.peer.v1.Participation", "JoinTransaction"),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::JoinTransactionResponse>, tonic::Status> {
+            JOIN_TRANSACTION.call(&mut self.grpc, request.into_request()).await
         }
         /// Tells the leader of partitions the outcome of a transaction.
         ///
@@ -1846,28 +1224,8 @@ pub mod participation_client {
         pub async fn apply_outcome(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyOutcomeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ApplyOutcomeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Participation/ApplyOutcome",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("tidelog.peer.v1.Participation", "ApplyOutcome"),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ApplyOutcomeResponse>, tonic::Status> {
+            APPLY_OUTCOME.call(&mut self.grpc, request.into_request()).await
         }
         /// Asks the coordinator about a transaction that has been open in a partition for long.
         ///
@@ -1877,342 +1235,135 @@ pub mod participation_client {
         pub async fn check_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckTransactionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Participation/CheckTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("tidelog.peer.v1.Participation", "CheckTransaction"),
-                );
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::CheckTransactionResponse>, tonic::Status> {
+            CHECK_TRANSACTION.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Participation`.
 #[cfg(feature = "server")]
 pub mod participation_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ParticipationServer.
-    #[async_trait]
-    pub trait Participation: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Participation";
+    /// Calls between the coordinator of a transaction and its participants: the partitions that hold its records, offsets or
+    /// accepts. Since cluster version 3. Every call may be repeated.
+    pub trait Participation: Send + Sync + 'static {
         /// Asks the coordinator for the number of the transaction that a partition is about to begin.
         ///
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: essential.
-        async fn join_transaction(
+        fn join_transaction(
             &self,
             request: tonic::Request<super::JoinTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::JoinTransactionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::JoinTransactionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Tells the leader of partitions the outcome of a transaction.
         ///
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: essential.
-        async fn apply_outcome(
+        fn apply_outcome(
             &self,
             request: tonic::Request<super::ApplyOutcomeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ApplyOutcomeResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ApplyOutcomeResponse>, tonic::Status>,
+        > + Send;
         /// Asks the coordinator about a transaction that has been open in a partition for long.
         ///
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: essential.
-        async fn check_transaction(
+        fn check_transaction(
             &self,
             request: tonic::Request<super::CheckTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckTransactionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CheckTransactionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
-    /// Calls between the coordinator of a transaction and its participants: the partitions that hold its records, offsets or
-    /// accepts. Since cluster version 3. Every call may be repeated.
+    /// Passes each call to its handler in [`Participation`].
     #[derive(Debug)]
     pub struct ParticipationServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> ParticipationServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ParticipationServer<T>
-    where
-        T: Participation,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.peer.v1.Participation/JoinTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinTransactionSvc<T: Participation>(pub Arc<T>);
-                    impl<
-                        T: Participation,
-                    > tonic::server::UnaryService<super::JoinTransactionRequest>
-                    for JoinTransactionSvc<T> {
-                        type Response = super::JoinTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::JoinTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Participation>::join_transaction(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinTransactionSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Participation/ApplyOutcome" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplyOutcomeSvc<T: Participation>(pub Arc<T>);
-                    impl<
-                        T: Participation,
-                    > tonic::server::UnaryService<super::ApplyOutcomeRequest>
-                    for ApplyOutcomeSvc<T> {
-                        type Response = super::ApplyOutcomeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ApplyOutcomeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Participation>::apply_outcome(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplyOutcomeSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Participation/CheckTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckTransactionSvc<T: Participation>(pub Arc<T>);
-                    impl<
-                        T: Participation,
-                    > tonic::server::UnaryService<super::CheckTransactionRequest>
-                    for CheckTransactionSvc<T> {
-                        type Response = super::CheckTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Participation>::check_transaction(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckTransactionSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for ParticipationServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Participation";
     impl<T> tonic::server::NamedService for ParticipationServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Participation> tonic::codegen::Service<server::HttpRequest>
+    for ParticipationServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.peer.v1.Participation/JoinTransaction" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.join_transaction(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Participation/ApplyOutcome" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.apply_outcome(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Participation/CheckTransaction" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.check_transaction(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// The caller's part of the transcript that both proofs cover.
@@ -2291,105 +1442,52 @@ pub struct ConfirmResponse {
     #[prost(bool, tag = "1")]
     pub authenticated: bool,
 }
-/// Generated client implementations.
+/// The client of `Trust`.
 #[cfg(feature = "client")]
 pub mod trust_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `Challenge`.
-    pub const CHALLENGE: Method<super::ChallengeRequest, super::ChallengeResponse> = Method::new(
-        "/tidelog.peer.v1.Trust/Challenge",
-    );
+    pub const CHALLENGE: client::Method<
+        super::ChallengeRequest,
+        super::ChallengeResponse,
+    > = client::Method::new("/tidelog.peer.v1.Trust/Challenge");
     /// The method `Prove`.
-    pub const PROVE: Method<super::ProveRequest, super::ProveResponse> = Method::new(
+    pub const PROVE: client::Method<super::ProveRequest, super::ProveResponse> = client::Method::new(
         "/tidelog.peer.v1.Trust/Prove",
     );
     /// The method `Redeem`.
-    pub const REDEEM: Method<super::RedeemRequest, super::RedeemResponse> = Method::new(
+    pub const REDEEM: client::Method<super::RedeemRequest, super::RedeemResponse> = client::Method::new(
         "/tidelog.peer.v1.Trust/Redeem",
     );
     /// The method `Confirm`.
-    pub const CONFIRM: Method<super::ConfirmRequest, super::ConfirmResponse> = Method::new(
+    pub const CONFIRM: client::Method<super::ConfirmRequest, super::ConfirmResponse> = client::Method::new(
         "/tidelog.peer.v1.Trust/Confirm",
     );
     /// Authentication between brokers, by the cluster secret. Like `Peer`, it is not part of the public API.
     #[derive(Debug, Clone)]
     pub struct TrustClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> TrustClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> TrustClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> TrustClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            TrustClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Starts the authentication of this connection. The receiver proves that it knows the cluster secret.
         ///
@@ -2399,26 +1497,8 @@ pub mod trust_client {
         pub async fn challenge(
             &mut self,
             request: impl tonic::IntoRequest<super::ChallengeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChallengeResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Trust/Challenge",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Trust", "Challenge"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ChallengeResponse>, tonic::Status> {
+            CHALLENGE.call(&mut self.grpc, request.into_request()).await
         }
         /// Completes the authentication. From then on, all calls on this connection come from a broker.
         ///
@@ -2428,23 +1508,8 @@ pub mod trust_client {
         pub async fn prove(
             &mut self,
             request: impl tonic::IntoRequest<super::ProveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProveResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Trust/Prove",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Trust", "Prove"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ProveResponse>, tonic::Status> {
+            PROVE.call(&mut self.grpc, request.into_request()).await
         }
         /// Exchanges a join token for the cluster secret. Neither of them crosses the network in clear text.
         ///
@@ -2454,23 +1519,8 @@ pub mod trust_client {
         pub async fn redeem(
             &mut self,
             request: impl tonic::IntoRequest<super::RedeemRequest>,
-        ) -> std::result::Result<tonic::Response<super::RedeemResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Trust/Redeem",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Trust", "Redeem"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::RedeemResponse>, tonic::Status> {
+            REDEEM.call(&mut self.grpc, request.into_request()).await
         }
         /// Waits until the receiver has applied a change of the metadata.
         ///
@@ -2480,381 +1530,144 @@ pub mod trust_client {
         pub async fn confirm(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConfirmResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.peer.v1.Trust/Confirm",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.peer.v1.Trust", "Confirm"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ConfirmResponse>, tonic::Status> {
+            CONFIRM.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Trust`.
 #[cfg(feature = "server")]
 pub mod trust_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with TrustServer.
-    #[async_trait]
-    pub trait Trust: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Trust";
+    /// Authentication between brokers, by the cluster secret. Like `Peer`, it is not part of the public API.
+    pub trait Trust: Send + Sync + 'static {
         /// Starts the authentication of this connection. The receiver proves that it knows the cluster secret.
         ///
         /// Permissions: nothing.
         /// Callers: everyone.
         /// Usage: essential.
-        async fn challenge(
+        fn challenge(
             &self,
             request: tonic::Request<super::ChallengeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChallengeResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ChallengeResponse>, tonic::Status>,
+        > + Send;
         /// Completes the authentication. From then on, all calls on this connection come from a broker.
         ///
         /// Permissions: the cluster secret.
         /// Callers: everyone.
         /// Usage: essential.
-        async fn prove(
+        fn prove(
             &self,
             request: tonic::Request<super::ProveRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProveResponse>, tonic::Status> {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ProveResponse>, tonic::Status>,
+        > + Send;
         /// Exchanges a join token for the cluster secret. Neither of them crosses the network in clear text.
         ///
         /// Permissions: a join token.
         /// Callers: everyone.
         /// Usage: essential.
-        async fn redeem(
+        fn redeem(
             &self,
             request: tonic::Request<super::RedeemRequest>,
-        ) -> std::result::Result<tonic::Response<super::RedeemResponse>, tonic::Status> {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RedeemResponse>, tonic::Status>,
+        > + Send;
         /// Waits until the receiver has applied a change of the metadata.
         ///
         /// Permissions: the cluster secret.
         /// Callers: brokers.
         /// Usage: essential.
-        async fn confirm(
+        fn confirm(
             &self,
             request: tonic::Request<super::ConfirmRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ConfirmResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ConfirmResponse>, tonic::Status>,
+        > + Send;
     }
-    /// Authentication between brokers, by the cluster secret. Like `Peer`, it is not part of the public API.
+    /// Passes each call to its handler in [`Trust`].
     #[derive(Debug)]
     pub struct TrustServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> TrustServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for TrustServer<T>
-    where
-        T: Trust,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.peer.v1.Trust/Challenge" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChallengeSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::ChallengeRequest>
-                    for ChallengeSvc<T> {
-                        type Response = super::ChallengeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChallengeRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Trust>::challenge(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChallengeSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Trust/Prove" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProveSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::ProveRequest>
-                    for ProveSvc<T> {
-                        type Response = super::ProveResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProveRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Trust>::prove(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProveSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Trust/Redeem" => {
-                    #[allow(non_camel_case_types)]
-                    struct RedeemSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::RedeemRequest>
-                    for RedeemSvc<T> {
-                        type Response = super::RedeemResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RedeemRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Trust>::redeem(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RedeemSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.peer.v1.Trust/Confirm" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConfirmSvc<T: Trust>(pub Arc<T>);
-                    impl<T: Trust> tonic::server::UnaryService<super::ConfirmRequest>
-                    for ConfirmSvc<T> {
-                        type Response = super::ConfirmResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ConfirmRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Trust>::confirm(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConfirmSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for TrustServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.peer.v1.Trust";
     impl<T> tonic::server::NamedService for TrustServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Trust> tonic::codegen::Service<server::HttpRequest> for TrustServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.peer.v1.Trust/Challenge" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.challenge(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Trust/Prove" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.prove(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Trust/Redeem" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.redeem(request).await },
+                    )
+                }
+                "/tidelog.peer.v1.Trust/Confirm" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.confirm(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }

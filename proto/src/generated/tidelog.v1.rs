@@ -1817,213 +1817,163 @@ pub struct RecoverPartitionResponse {
     #[prost(uint64, tag = "5")]
     pub log_start_offset: u64,
 }
-/// Generated client implementations.
+/// The client of `Admin`.
 #[cfg(feature = "client")]
 pub mod admin_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `CreateTopics`.
-    pub const CREATE_TOPICS: Method<
+    pub const CREATE_TOPICS: client::Method<
         super::CreateTopicsRequest,
         super::CreateTopicsResponse,
-    > = Method::new("/tidelog.v1.Admin/CreateTopics");
+    > = client::Method::new("/tidelog.v1.Admin/CreateTopics");
     /// The method `ListTopics`.
-    pub const LIST_TOPICS: Method<super::ListTopicsRequest, super::ListTopicsResponse> = Method::new(
-        "/tidelog.v1.Admin/ListTopics",
-    );
+    pub const LIST_TOPICS: client::Method<
+        super::ListTopicsRequest,
+        super::ListTopicsResponse,
+    > = client::Method::new("/tidelog.v1.Admin/ListTopics");
     /// The method `DescribeTopics`.
-    pub const DESCRIBE_TOPICS: Method<
+    pub const DESCRIBE_TOPICS: client::Method<
         super::DescribeTopicsRequest,
         super::DescribeTopicsResponse,
-    > = Method::new("/tidelog.v1.Admin/DescribeTopics");
+    > = client::Method::new("/tidelog.v1.Admin/DescribeTopics");
     /// The method `DeleteTopics`.
-    pub const DELETE_TOPICS: Method<
+    pub const DELETE_TOPICS: client::Method<
         super::DeleteTopicsRequest,
         super::DeleteTopicsResponse,
-    > = Method::new("/tidelog.v1.Admin/DeleteTopics");
+    > = client::Method::new("/tidelog.v1.Admin/DeleteTopics");
     /// The method `AlterTopicConfigs`.
-    pub const ALTER_TOPIC_CONFIGS: Method<
+    pub const ALTER_TOPIC_CONFIGS: client::Method<
         super::AlterTopicConfigsRequest,
         super::AlterTopicConfigsResponse,
-    > = Method::new("/tidelog.v1.Admin/AlterTopicConfigs");
+    > = client::Method::new("/tidelog.v1.Admin/AlterTopicConfigs");
     /// The method `CreatePartitions`.
-    pub const CREATE_PARTITIONS: Method<
+    pub const CREATE_PARTITIONS: client::Method<
         super::CreatePartitionsRequest,
         super::CreatePartitionsResponse,
-    > = Method::new("/tidelog.v1.Admin/CreatePartitions");
+    > = client::Method::new("/tidelog.v1.Admin/CreatePartitions");
     /// The method `DeleteRecords`.
-    pub const DELETE_RECORDS: Method<
+    pub const DELETE_RECORDS: client::Method<
         super::DeleteRecordsRequest,
         super::DeleteRecordsResponse,
-    > = Method::new("/tidelog.v1.Admin/DeleteRecords");
+    > = client::Method::new("/tidelog.v1.Admin/DeleteRecords");
     /// The method `DescribeConfigs`.
-    pub const DESCRIBE_CONFIGS: Method<
+    pub const DESCRIBE_CONFIGS: client::Method<
         super::DescribeConfigsRequest,
         super::DescribeConfigsResponse,
-    > = Method::new("/tidelog.v1.Admin/DescribeConfigs");
+    > = client::Method::new("/tidelog.v1.Admin/DescribeConfigs");
     /// The method `DescribeClusterConfigs`.
-    pub const DESCRIBE_CLUSTER_CONFIGS: Method<
+    pub const DESCRIBE_CLUSTER_CONFIGS: client::Method<
         super::DescribeClusterConfigsRequest,
         super::DescribeClusterConfigsResponse,
-    > = Method::new("/tidelog.v1.Admin/DescribeClusterConfigs");
+    > = client::Method::new("/tidelog.v1.Admin/DescribeClusterConfigs");
     /// The method `AlterClusterConfigs`.
-    pub const ALTER_CLUSTER_CONFIGS: Method<
+    pub const ALTER_CLUSTER_CONFIGS: client::Method<
         super::AlterClusterConfigsRequest,
         super::AlterClusterConfigsResponse,
-    > = Method::new("/tidelog.v1.Admin/AlterClusterConfigs");
+    > = client::Method::new("/tidelog.v1.Admin/AlterClusterConfigs");
     /// The method `DescribeCluster`.
-    pub const DESCRIBE_CLUSTER: Method<
+    pub const DESCRIBE_CLUSTER: client::Method<
         super::DescribeClusterRequest,
         super::DescribeClusterResponse,
-    > = Method::new("/tidelog.v1.Admin/DescribeCluster");
+    > = client::Method::new("/tidelog.v1.Admin/DescribeCluster");
     /// The method `DescribeBroker`.
-    pub const DESCRIBE_BROKER: Method<
+    pub const DESCRIBE_BROKER: client::Method<
         super::DescribeBrokerRequest,
         super::DescribeBrokerResponse,
-    > = Method::new("/tidelog.v1.Admin/DescribeBroker");
+    > = client::Method::new("/tidelog.v1.Admin/DescribeBroker");
     /// The method `TransferLeadership`.
-    pub const TRANSFER_LEADERSHIP: Method<
+    pub const TRANSFER_LEADERSHIP: client::Method<
         super::TransferLeadershipRequest,
         super::TransferLeadershipResponse,
-    > = Method::new("/tidelog.v1.Admin/TransferLeadership");
+    > = client::Method::new("/tidelog.v1.Admin/TransferLeadership");
     /// The method `AssignReplicas`.
-    pub const ASSIGN_REPLICAS: Method<
+    pub const ASSIGN_REPLICAS: client::Method<
         super::AssignReplicasRequest,
         super::AssignReplicasResponse,
-    > = Method::new("/tidelog.v1.Admin/AssignReplicas");
+    > = client::Method::new("/tidelog.v1.Admin/AssignReplicas");
     /// The method `SetReplicationFactor`.
-    pub const SET_REPLICATION_FACTOR: Method<
+    pub const SET_REPLICATION_FACTOR: client::Method<
         super::SetReplicationFactorRequest,
         super::SetReplicationFactorResponse,
-    > = Method::new("/tidelog.v1.Admin/SetReplicationFactor");
+    > = client::Method::new("/tidelog.v1.Admin/SetReplicationFactor");
     /// The method `ReplaceBroker`.
-    pub const REPLACE_BROKER: Method<
+    pub const REPLACE_BROKER: client::Method<
         super::ReplaceBrokerRequest,
         super::ReplaceBrokerResponse,
-    > = Method::new("/tidelog.v1.Admin/ReplaceBroker");
+    > = client::Method::new("/tidelog.v1.Admin/ReplaceBroker");
     /// The method `RemoveBroker`.
-    pub const REMOVE_BROKER: Method<
+    pub const REMOVE_BROKER: client::Method<
         super::RemoveBrokerRequest,
         super::RemoveBrokerResponse,
-    > = Method::new("/tidelog.v1.Admin/RemoveBroker");
+    > = client::Method::new("/tidelog.v1.Admin/RemoveBroker");
     /// The method `SpreadReplicas`.
-    pub const SPREAD_REPLICAS: Method<
+    pub const SPREAD_REPLICAS: client::Method<
         super::SpreadReplicasRequest,
         super::SpreadReplicasResponse,
-    > = Method::new("/tidelog.v1.Admin/SpreadReplicas");
+    > = client::Method::new("/tidelog.v1.Admin/SpreadReplicas");
     /// The method `RecoverPartition`.
-    pub const RECOVER_PARTITION: Method<
+    pub const RECOVER_PARTITION: client::Method<
         super::RecoverPartitionRequest,
         super::RecoverPartitionResponse,
-    > = Method::new("/tidelog.v1.Admin/RecoverPartition");
+    > = client::Method::new("/tidelog.v1.Admin/RecoverPartition");
     /// The method `UpgradeCluster`.
-    pub const UPGRADE_CLUSTER: Method<
+    pub const UPGRADE_CLUSTER: client::Method<
         super::UpgradeClusterRequest,
         super::UpgradeClusterResponse,
-    > = Method::new("/tidelog.v1.Admin/UpgradeCluster");
+    > = client::Method::new("/tidelog.v1.Admin/UpgradeCluster");
     /// The method `SetLinkCuts`.
-    pub const SET_LINK_CUTS: Method<
+    pub const SET_LINK_CUTS: client::Method<
         super::SetLinkCutsRequest,
         super::SetLinkCutsResponse,
-    > = Method::new("/tidelog.v1.Admin/SetLinkCuts");
+    > = client::Method::new("/tidelog.v1.Admin/SetLinkCuts");
     /// The method `ListTier`.
-    pub const LIST_TIER: Method<super::ListTierRequest, super::ListTierResponse> = Method::new(
-        "/tidelog.v1.Admin/ListTier",
-    );
+    pub const LIST_TIER: client::Method<
+        super::ListTierRequest,
+        super::ListTierResponse,
+    > = client::Method::new("/tidelog.v1.Admin/ListTier");
     /// The method `RestoreFromTier`.
-    pub const RESTORE_FROM_TIER: Method<
+    pub const RESTORE_FROM_TIER: client::Method<
         super::RestoreFromTierRequest,
         super::RestoreFromTierResponse,
-    > = Method::new("/tidelog.v1.Admin/RestoreFromTier");
+    > = client::Method::new("/tidelog.v1.Admin/RestoreFromTier");
     /// The method `VerifyTier`.
-    pub const VERIFY_TIER: Method<super::VerifyTierRequest, super::VerifyTierResponse> = Method::new(
-        "/tidelog.v1.Admin/VerifyTier",
-    );
+    pub const VERIFY_TIER: client::Method<
+        super::VerifyTierRequest,
+        super::VerifyTierResponse,
+    > = client::Method::new("/tidelog.v1.Admin/VerifyTier");
     /// The method `ClaimTier`.
-    pub const CLAIM_TIER: Method<super::ClaimTierRequest, super::ClaimTierResponse> = Method::new(
-        "/tidelog.v1.Admin/ClaimTier",
-    );
+    pub const CLAIM_TIER: client::Method<
+        super::ClaimTierRequest,
+        super::ClaimTierResponse,
+    > = client::Method::new("/tidelog.v1.Admin/ClaimTier");
     /// Manages topics, configs and brokers. Every broker serves it.
     ///
     /// A successful change is committed to the cluster metadata. Other brokers, and later calls to the same broker, may see
     /// it with a short delay. Calls for several topics or partitions are not atomic: some may succeed while others fail.
     #[derive(Debug, Clone)]
     pub struct AdminClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> AdminClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> AdminClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AdminClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AdminClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Creates topics. Returns once their partitions have a leader, or after 10 s.
         ///
@@ -2031,26 +1981,8 @@ pub mod admin_client {
         pub async fn create_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTopicsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/CreateTopics",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "CreateTopics"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::CreateTopicsResponse>, tonic::Status> {
+            CREATE_TOPICS.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists topics without their partitions and configs.
         ///
@@ -2058,26 +1990,8 @@ pub mod admin_client {
         pub async fn list_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTopicsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/ListTopics",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "ListTopics"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListTopicsResponse>, tonic::Status> {
+            LIST_TOPICS.call(&mut self.grpc, request.into_request()).await
         }
         /// Describes topics with their partitions and configs.
         ///
@@ -2086,26 +2000,8 @@ pub mod admin_client {
         pub async fn describe_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeTopicsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/DescribeTopics",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeTopics"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeTopicsResponse>, tonic::Status> {
+            DESCRIBE_TOPICS.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes topics and all their records permanently.
         ///
@@ -2113,26 +2009,8 @@ pub mod admin_client {
         pub async fn delete_topics(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteTopicsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/DeleteTopics",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "DeleteTopics"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DeleteTopicsResponse>, tonic::Status> {
+            DELETE_TOPICS.call(&mut self.grpc, request.into_request()).await
         }
         /// Changes the configs of topics.
         ///
@@ -2140,26 +2018,8 @@ pub mod admin_client {
         pub async fn alter_topic_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterTopicConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AlterTopicConfigsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/AlterTopicConfigs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "AlterTopicConfigs"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::AlterTopicConfigsResponse>, tonic::Status> {
+            ALTER_TOPIC_CONFIGS.call(&mut self.grpc, request.into_request()).await
         }
         /// Adds partitions to topics. Keys may map to other partitions afterwards. Returns once the new partitions have a
         /// leader, or after 10 s.
@@ -2168,26 +2028,8 @@ pub mod admin_client {
         pub async fn create_partitions(
             &mut self,
             request: impl tonic::IntoRequest<super::CreatePartitionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreatePartitionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/CreatePartitions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "CreatePartitions"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::CreatePartitionsResponse>, tonic::Status> {
+            CREATE_PARTITIONS.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes the records before an offset permanently. Must be sent to the partition leaders.
         ///
@@ -2195,26 +2037,8 @@ pub mod admin_client {
         pub async fn delete_records(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteRecordsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/DeleteRecords",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "DeleteRecords"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DeleteRecordsResponse>, tonic::Status> {
+            DELETE_RECORDS.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns the configs of topics and brokers.
         ///
@@ -2222,26 +2046,8 @@ pub mod admin_client {
         pub async fn describe_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeConfigsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/DescribeConfigs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeConfigs"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeConfigsResponse>, tonic::Status> {
+            DESCRIBE_CONFIGS.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
         ///
@@ -2249,26 +2055,11 @@ pub mod admin_client {
         pub async fn describe_cluster_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeClusterConfigsRequest>,
-        ) -> std::result::Result<
+        ) -> Result<
             tonic::Response<super::DescribeClusterConfigsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/DescribeClusterConfigs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeClusterConfigs"));
-            self.inner.unary(req, path, codec).await
+            DESCRIBE_CLUSTER_CONFIGS.call(&mut self.grpc, request.into_request()).await
         }
         /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
         /// cluster version 4.
@@ -2277,26 +2068,8 @@ pub mod admin_client {
         pub async fn alter_cluster_configs(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterClusterConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AlterClusterConfigsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/AlterClusterConfigs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "AlterClusterConfigs"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::AlterClusterConfigsResponse>, tonic::Status> {
+            ALTER_CLUSTER_CONFIGS.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns the brokers of the cluster.
         ///
@@ -2304,26 +2077,8 @@ pub mod admin_client {
         pub async fn describe_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeClusterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/DescribeCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeClusterResponse>, tonic::Status> {
+            DESCRIBE_CLUSTER.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns the version, disk usage, replicas and alerts of the broker that receives the call.
         ///
@@ -2331,26 +2086,8 @@ pub mod admin_client {
         pub async fn describe_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeBrokerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeBrokerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/DescribeBroker",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "DescribeBroker"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeBrokerResponse>, tonic::Status> {
+            DESCRIBE_BROKER.call(&mut self.grpc, request.into_request()).await
         }
         /// Transfers the leadership of a partition to another replica. Must be sent to the leader. Returns once the new leader
         /// is elected.
@@ -2359,26 +2096,8 @@ pub mod admin_client {
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransferLeadershipResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/TransferLeadership",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "TransferLeadership"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::TransferLeadershipResponse>, tonic::Status> {
+            TRANSFER_LEADERSHIP.call(&mut self.grpc, request.into_request()).await
         }
         /// Reassigns partitions to other brokers. The partition leaders move the replicas in the background;
         /// `PartitionMetadata.moving` is true until they are done. The call may be repeated, also with a new assignment, while
@@ -2388,26 +2107,8 @@ pub mod admin_client {
         pub async fn assign_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::AssignReplicasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AssignReplicasResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/AssignReplicas",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "AssignReplicas"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::AssignReplicasResponse>, tonic::Status> {
+            ASSIGN_REPLICAS.call(&mut self.grpc, request.into_request()).await
         }
         /// Changes the number of replicas of all partitions of a topic. The replicas move in the background, as after
         /// `AssignReplicas`. The call may be repeated. Needs cluster version 4.
@@ -2416,26 +2117,11 @@ pub mod admin_client {
         pub async fn set_replication_factor(
             &mut self,
             request: impl tonic::IntoRequest<super::SetReplicationFactorRequest>,
-        ) -> std::result::Result<
+        ) -> Result<
             tonic::Response<super::SetReplicationFactorResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/SetReplicationFactor",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "SetReplicationFactor"));
-            self.inner.unary(req, path, codec).await
+            SET_REPLICATION_FACTOR.call(&mut self.grpc, request.into_request()).await
         }
         /// Accepts the loss of a broker's data directory, so that the broker may start with an empty one. Its replicas are
         /// rebuilt from other brokers. A partition without another replica loses all records.
@@ -2444,26 +2130,8 @@ pub mod admin_client {
         pub async fn replace_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::ReplaceBrokerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReplaceBrokerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/ReplaceBroker",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "ReplaceBroker"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ReplaceBrokerResponse>, tonic::Status> {
+            REPLACE_BROKER.call(&mut self.grpc, request.into_request()).await
         }
         /// Removes a broker from the cluster. The first call starts to move its replicas to other brokers, in the background.
         /// Further calls return how many partitions are left, and remove the broker once there are none.
@@ -2472,26 +2140,8 @@ pub mod admin_client {
         pub async fn remove_broker(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveBrokerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveBrokerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/RemoveBroker",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "RemoveBroker"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::RemoveBrokerResponse>, tonic::Status> {
+            REMOVE_BROKER.call(&mut self.grpc, request.into_request()).await
         }
         /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
         ///
@@ -2499,26 +2149,8 @@ pub mod admin_client {
         pub async fn spread_replicas(
             &mut self,
             request: impl tonic::IntoRequest<super::SpreadReplicasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SpreadReplicasResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/SpreadReplicas",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "SpreadReplicas"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SpreadReplicasResponse>, tonic::Status> {
+            SPREAD_REPLICAS.call(&mut self.grpc, request.into_request()).await
         }
         /// Recovers a partition from the replica on the broker that receives the call, after most of its replicas were lost
         /// permanently. Records that only the lost replicas had are lost.
@@ -2528,26 +2160,8 @@ pub mod admin_client {
         pub async fn recover_partition(
             &mut self,
             request: impl tonic::IntoRequest<super::RecoverPartitionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecoverPartitionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/RecoverPartition",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "RecoverPartition"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::RecoverPartitionResponse>, tonic::Status> {
+            RECOVER_PARTITION.call(&mut self.grpc, request.into_request()).await
         }
         /// Raises the cluster version to the newest one that this broker supports, which enables its features. Rejected while
         /// a registered broker does not support that version. Cannot be undone.
@@ -2556,26 +2170,8 @@ pub mod admin_client {
         pub async fn upgrade_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::UpgradeClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpgradeClusterResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/UpgradeCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "UpgradeCluster"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::UpgradeClusterResponse>, tonic::Status> {
+            UPGRADE_CLUSTER.call(&mut self.grpc, request.into_request()).await
         }
         /// Injects network faults for tests: cuts the links from this broker to others. Rejected unless the broker config
         /// `allow_link_cuts` is true.
@@ -2585,26 +2181,8 @@ pub mod admin_client {
         pub async fn set_link_cuts(
             &mut self,
             request: impl tonic::IntoRequest<super::SetLinkCutsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SetLinkCutsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/SetLinkCuts",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "SetLinkCuts"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SetLinkCutsResponse>, tonic::Status> {
+            SET_LINK_CUTS.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists what can be restored from the object store of tiered storage.
         ///
@@ -2612,25 +2190,8 @@ pub mod admin_client {
         pub async fn list_tier(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTierResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/ListTier",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Admin", "ListTier"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListTierResponse>, tonic::Status> {
+            LIST_TIER.call(&mut self.grpc, request.into_request()).await
         }
         /// Restores a topic or a cluster from the object store, step by step. Needs cluster version 4.
         ///
@@ -2640,26 +2201,8 @@ pub mod admin_client {
         pub async fn restore_from_tier(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreFromTierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RestoreFromTierResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/RestoreFromTier",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "RestoreFromTier"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::RestoreFromTierResponse>, tonic::Status> {
+            RESTORE_FROM_TIER.call(&mut self.grpc, request.into_request()).await
         }
         /// Checks that this cluster's objects can be read.
         ///
@@ -2667,26 +2210,8 @@ pub mod admin_client {
         pub async fn verify_tier(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyTierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyTierResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/VerifyTier",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "VerifyTier"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::VerifyTierResponse>, tonic::Status> {
+            VERIFY_TIER.call(&mut self.grpc, request.into_request()).await
         }
         /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it. Needs
         /// cluster version 5.
@@ -2695,1596 +2220,548 @@ pub mod admin_client {
         pub async fn claim_tier(
             &mut self,
             request: impl tonic::IntoRequest<super::ClaimTierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ClaimTierResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Admin/ClaimTier",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Admin", "ClaimTier"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ClaimTierResponse>, tonic::Status> {
+            CLAIM_TIER.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Admin`.
 #[cfg(feature = "server")]
 pub mod admin_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AdminServer.
-    #[async_trait]
-    pub trait Admin: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.v1.Admin";
+    /// Manages topics, configs and brokers. Every broker serves it.
+    ///
+    /// A successful change is committed to the cluster metadata. Other brokers, and later calls to the same broker, may see
+    /// it with a short delay. Calls for several topics or partitions are not atomic: some may succeed while others fail.
+    pub trait Admin: Send + Sync + 'static {
         /// Creates topics. Returns once their partitions have a leader, or after 10 s.
         ///
         /// Permissions: `create` on each topic, or on `cluster`.
-        async fn create_topics(
+        fn create_topics(
             &self,
             request: tonic::Request<super::CreateTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTopicsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CreateTopicsResponse>, tonic::Status>,
+        > + Send;
         /// Lists topics without their partitions and configs.
         ///
         /// Permissions: lists the topics with `describe`.
-        async fn list_topics(
+        fn list_topics(
             &self,
             request: tonic::Request<super::ListTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTopicsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListTopicsResponse>, tonic::Status>,
+        > + Send;
         /// Describes topics with their partitions and configs.
         ///
         /// Permissions: `describe` on each topic; `describe-configs` for its configs; names the queues that hold records only
         /// with `describe` on them, or `alter-configs` on the topic.
-        async fn describe_topics(
+        fn describe_topics(
             &self,
             request: tonic::Request<super::DescribeTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeTopicsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeTopicsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Deletes topics and all their records permanently.
         ///
         /// Permissions: `delete` on each topic.
-        async fn delete_topics(
+        fn delete_topics(
             &self,
             request: tonic::Request<super::DeleteTopicsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteTopicsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteTopicsResponse>, tonic::Status>,
+        > + Send;
         /// Changes the configs of topics.
         ///
         /// Permissions: `alter-configs` on each topic.
-        async fn alter_topic_configs(
+        fn alter_topic_configs(
             &self,
             request: tonic::Request<super::AlterTopicConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AlterTopicConfigsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::AlterTopicConfigsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Adds partitions to topics. Keys may map to other partitions afterwards. Returns once the new partitions have a
         /// leader, or after 10 s.
         ///
         /// Permissions: `alter` on each topic.
-        async fn create_partitions(
+        fn create_partitions(
             &self,
             request: tonic::Request<super::CreatePartitionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreatePartitionsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CreatePartitionsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Deletes the records before an offset permanently. Must be sent to the partition leaders.
         ///
         /// Permissions: `delete` on each topic.
-        async fn delete_records(
+        fn delete_records(
             &self,
             request: tonic::Request<super::DeleteRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteRecordsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteRecordsResponse>, tonic::Status>,
+        > + Send;
         /// Returns the configs of topics and brokers.
         ///
         /// Permissions: `describe-configs` on each topic, or on `cluster` for a broker.
-        async fn describe_configs(
+        fn describe_configs(
             &self,
             request: tonic::Request<super::DescribeConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeConfigsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeConfigsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the defaults that hold for the whole cluster, and where the config files of brokers differ.
         ///
         /// Permissions: `describe-configs` on `cluster`.
-        async fn describe_cluster_configs(
+        fn describe_cluster_configs(
             &self,
             request: tonic::Request<super::DescribeClusterConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeClusterConfigsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeClusterConfigsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
         /// cluster version 4.
         ///
         /// Permissions: `alter-configs` on `cluster`.
-        async fn alter_cluster_configs(
+        fn alter_cluster_configs(
             &self,
             request: tonic::Request<super::AlterClusterConfigsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AlterClusterConfigsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::AlterClusterConfigsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the brokers of the cluster.
         ///
         /// Permissions: a login.
-        async fn describe_cluster(
+        fn describe_cluster(
             &self,
             request: tonic::Request<super::DescribeClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeClusterResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeClusterResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns the version, disk usage, replicas and alerts of the broker that receives the call.
         ///
         /// Permissions: `describe` on `cluster`.
-        async fn describe_broker(
+        fn describe_broker(
             &self,
             request: tonic::Request<super::DescribeBrokerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeBrokerResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeBrokerResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Transfers the leadership of a partition to another replica. Must be sent to the leader. Returns once the new leader
         /// is elected.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn transfer_leadership(
+        fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::TransferLeadershipResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::TransferLeadershipResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Reassigns partitions to other brokers. The partition leaders move the replicas in the background;
         /// `PartitionMetadata.moving` is true until they are done. The call may be repeated, also with a new assignment, while
         /// replicas are moving.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn assign_replicas(
+        fn assign_replicas(
             &self,
             request: tonic::Request<super::AssignReplicasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AssignReplicasResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::AssignReplicasResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Changes the number of replicas of all partitions of a topic. The replicas move in the background, as after
         /// `AssignReplicas`. The call may be repeated. Needs cluster version 4.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn set_replication_factor(
+        fn set_replication_factor(
             &self,
             request: tonic::Request<super::SetReplicationFactorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SetReplicationFactorResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::SetReplicationFactorResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Accepts the loss of a broker's data directory, so that the broker may start with an empty one. Its replicas are
         /// rebuilt from other brokers. A partition without another replica loses all records.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn replace_broker(
+        fn replace_broker(
             &self,
             request: tonic::Request<super::ReplaceBrokerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReplaceBrokerResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ReplaceBrokerResponse>, tonic::Status>,
+        > + Send;
         /// Removes a broker from the cluster. The first call starts to move its replicas to other brokers, in the background.
         /// Further calls return how many partitions are left, and remove the broker once there are none.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn remove_broker(
+        fn remove_broker(
             &self,
             request: tonic::Request<super::RemoveBrokerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveBrokerResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::RemoveBrokerResponse>, tonic::Status>,
+        > + Send;
         /// Balances racks, the replicas and preferred leaders of each topic, and the bytes across brokers, in the background.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn spread_replicas(
+        fn spread_replicas(
             &self,
             request: tonic::Request<super::SpreadReplicasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SpreadReplicasResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::SpreadReplicasResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Recovers a partition from the replica on the broker that receives the call, after most of its replicas were lost
         /// permanently. Records that only the lost replicas had are lost.
         ///
         /// Permissions: `alter` on `cluster`, and `delete` on the topic.
         /// Callers: rescuers.
-        async fn recover_partition(
+        fn recover_partition(
             &self,
             request: tonic::Request<super::RecoverPartitionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RecoverPartitionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::RecoverPartitionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Raises the cluster version to the newest one that this broker supports, which enables its features. Rejected while
         /// a registered broker does not support that version. Cannot be undone.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn upgrade_cluster(
+        fn upgrade_cluster(
             &self,
             request: tonic::Request<super::UpgradeClusterRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::UpgradeClusterResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::UpgradeClusterResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Injects network faults for tests: cuts the links from this broker to others. Rejected unless the broker config
         /// `allow_link_cuts` is true.
         ///
         /// Permissions: `alter` on `cluster`.
         /// Callers: rescuers.
-        async fn set_link_cuts(
+        fn set_link_cuts(
             &self,
             request: tonic::Request<super::SetLinkCutsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SetLinkCutsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SetLinkCutsResponse>, tonic::Status>,
+        > + Send;
         /// Lists what can be restored from the object store of tiered storage.
         ///
         /// Permissions: `describe` on `cluster`; lists the topics with `describe`.
-        async fn list_tier(
+        fn list_tier(
             &self,
             request: tonic::Request<super::ListTierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTierResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListTierResponse>, tonic::Status>,
+        > + Send;
         /// Restores a topic or a cluster from the object store, step by step. Needs cluster version 4.
         ///
         /// Permissions: `alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; to take over a
         /// topic's objects, `delete` on it; for queues or a whole cluster, `alter` on `security`; for its configs,
         /// `alter-configs` on `cluster`.
-        async fn restore_from_tier(
+        fn restore_from_tier(
             &self,
             request: tonic::Request<super::RestoreFromTierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RestoreFromTierResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::RestoreFromTierResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Checks that this cluster's objects can be read.
         ///
         /// Permissions: `describe` on `cluster`, and `read` on the topic.
-        async fn verify_tier(
+        fn verify_tier(
             &self,
             request: tonic::Request<super::VerifyTierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyTierResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::VerifyTierResponse>, tonic::Status>,
+        > + Send;
         /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it. Needs
         /// cluster version 5.
         ///
         /// Permissions: `alter` on `cluster`; `describe` on it for a dry run.
-        async fn claim_tier(
+        fn claim_tier(
             &self,
             request: tonic::Request<super::ClaimTierRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ClaimTierResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ClaimTierResponse>, tonic::Status>,
+        > + Send;
     }
-    /// Manages topics, configs and brokers. Every broker serves it.
-    ///
-    /// A successful change is committed to the cluster metadata. Other brokers, and later calls to the same broker, may see
-    /// it with a short delay. Calls for several topics or partitions are not atomic: some may succeed while others fail.
+    /// Passes each call to its handler in [`Admin`].
     #[derive(Debug)]
     pub struct AdminServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> AdminServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AdminServer<T>
-    where
-        T: Admin,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.v1.Admin/CreateTopics" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateTopicsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::CreateTopicsRequest>
-                    for CreateTopicsSvc<T> {
-                        type Response = super::CreateTopicsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateTopicsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::create_topics(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateTopicsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/ListTopics" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTopicsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ListTopicsRequest>
-                    for ListTopicsSvc<T> {
-                        type Response = super::ListTopicsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTopicsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::list_topics(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTopicsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/DescribeTopics" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeTopicsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::DescribeTopicsRequest>
-                    for DescribeTopicsSvc<T> {
-                        type Response = super::DescribeTopicsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeTopicsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::describe_topics(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeTopicsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/DeleteTopics" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteTopicsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::DeleteTopicsRequest>
-                    for DeleteTopicsSvc<T> {
-                        type Response = super::DeleteTopicsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteTopicsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::delete_topics(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteTopicsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/AlterTopicConfigs" => {
-                    #[allow(non_camel_case_types)]
-                    struct AlterTopicConfigsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::AlterTopicConfigsRequest>
-                    for AlterTopicConfigsSvc<T> {
-                        type Response = super::AlterTopicConfigsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AlterTopicConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::alter_topic_configs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AlterTopicConfigsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/CreatePartitions" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreatePartitionsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::CreatePartitionsRequest>
-                    for CreatePartitionsSvc<T> {
-                        type Response = super::CreatePartitionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreatePartitionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::create_partitions(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreatePartitionsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/DeleteRecords" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteRecordsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::DeleteRecordsRequest>
-                    for DeleteRecordsSvc<T> {
-                        type Response = super::DeleteRecordsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteRecordsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::delete_records(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteRecordsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/DescribeConfigs" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeConfigsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::DescribeConfigsRequest>
-                    for DescribeConfigsSvc<T> {
-                        type Response = super::DescribeConfigsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::describe_configs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeConfigsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/DescribeClusterConfigs" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeClusterConfigsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::DescribeClusterConfigsRequest>
-                    for DescribeClusterConfigsSvc<T> {
-                        type Response = super::DescribeClusterConfigsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeClusterConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::describe_cluster_configs(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeClusterConfigsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/AlterClusterConfigs" => {
-                    #[allow(non_camel_case_types)]
-                    struct AlterClusterConfigsSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::AlterClusterConfigsRequest>
-                    for AlterClusterConfigsSvc<T> {
-                        type Response = super::AlterClusterConfigsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AlterClusterConfigsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::alter_cluster_configs(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AlterClusterConfigsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/DescribeCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeClusterSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::DescribeClusterRequest>
-                    for DescribeClusterSvc<T> {
-                        type Response = super::DescribeClusterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::describe_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeClusterSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/DescribeBroker" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeBrokerSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::DescribeBrokerRequest>
-                    for DescribeBrokerSvc<T> {
-                        type Response = super::DescribeBrokerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeBrokerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::describe_broker(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeBrokerSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/TransferLeadership" => {
-                    #[allow(non_camel_case_types)]
-                    struct TransferLeadershipSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::TransferLeadershipRequest>
-                    for TransferLeadershipSvc<T> {
-                        type Response = super::TransferLeadershipResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TransferLeadershipRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::transfer_leadership(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TransferLeadershipSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/AssignReplicas" => {
-                    #[allow(non_camel_case_types)]
-                    struct AssignReplicasSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::AssignReplicasRequest>
-                    for AssignReplicasSvc<T> {
-                        type Response = super::AssignReplicasResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AssignReplicasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::assign_replicas(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AssignReplicasSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/SetReplicationFactor" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetReplicationFactorSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::SetReplicationFactorRequest>
-                    for SetReplicationFactorSvc<T> {
-                        type Response = super::SetReplicationFactorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetReplicationFactorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::set_replication_factor(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetReplicationFactorSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/ReplaceBroker" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReplaceBrokerSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::ReplaceBrokerRequest>
-                    for ReplaceBrokerSvc<T> {
-                        type Response = super::ReplaceBrokerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReplaceBrokerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::replace_broker(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReplaceBrokerSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/RemoveBroker" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemoveBrokerSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RemoveBrokerRequest>
-                    for RemoveBrokerSvc<T> {
-                        type Response = super::RemoveBrokerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemoveBrokerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::remove_broker(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemoveBrokerSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/SpreadReplicas" => {
-                    #[allow(non_camel_case_types)]
-                    struct SpreadReplicasSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::SpreadReplicasRequest>
-                    for SpreadReplicasSvc<T> {
-                        type Response = super::SpreadReplicasResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SpreadReplicasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::spread_replicas(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SpreadReplicasSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/RecoverPartition" => {
-                    #[allow(non_camel_case_types)]
-                    struct RecoverPartitionSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RecoverPartitionRequest>
-                    for RecoverPartitionSvc<T> {
-                        type Response = super::RecoverPartitionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RecoverPartitionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::recover_partition(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RecoverPartitionSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/UpgradeCluster" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpgradeClusterSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::UpgradeClusterRequest>
-                    for UpgradeClusterSvc<T> {
-                        type Response = super::UpgradeClusterResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpgradeClusterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::upgrade_cluster(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpgradeClusterSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/SetLinkCuts" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetLinkCutsSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::SetLinkCutsRequest>
-                    for SetLinkCutsSvc<T> {
-                        type Response = super::SetLinkCutsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetLinkCutsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::set_link_cuts(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetLinkCutsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/ListTier" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTierSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ListTierRequest>
-                    for ListTierSvc<T> {
-                        type Response = super::ListTierResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTierRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::list_tier(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTierSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/RestoreFromTier" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestoreFromTierSvc<T: Admin>(pub Arc<T>);
-                    impl<
-                        T: Admin,
-                    > tonic::server::UnaryService<super::RestoreFromTierRequest>
-                    for RestoreFromTierSvc<T> {
-                        type Response = super::RestoreFromTierResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RestoreFromTierRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::restore_from_tier(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestoreFromTierSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/VerifyTier" => {
-                    #[allow(non_camel_case_types)]
-                    struct VerifyTierSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::VerifyTierRequest>
-                    for VerifyTierSvc<T> {
-                        type Response = super::VerifyTierResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VerifyTierRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::verify_tier(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VerifyTierSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Admin/ClaimTier" => {
-                    #[allow(non_camel_case_types)]
-                    struct ClaimTierSvc<T: Admin>(pub Arc<T>);
-                    impl<T: Admin> tonic::server::UnaryService<super::ClaimTierRequest>
-                    for ClaimTierSvc<T> {
-                        type Response = super::ClaimTierResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ClaimTierRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Admin>::claim_tier(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ClaimTierSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for AdminServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.v1.Admin";
     impl<T> tonic::server::NamedService for AdminServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Admin> tonic::codegen::Service<server::HttpRequest> for AdminServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.v1.Admin/CreateTopics" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.create_topics(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/ListTopics" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_topics(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/DescribeTopics" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_topics(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/DeleteTopics" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_topics(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/AlterTopicConfigs" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.alter_topic_configs(request).await
+                        },
+                    )
+                }
+                "/tidelog.v1.Admin/CreatePartitions" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.create_partitions(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/DeleteRecords" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_records(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/DescribeConfigs" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_configs(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/DescribeClusterConfigs" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.describe_cluster_configs(request).await
+                        },
+                    )
+                }
+                "/tidelog.v1.Admin/AlterClusterConfigs" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.alter_cluster_configs(request).await
+                        },
+                    )
+                }
+                "/tidelog.v1.Admin/DescribeCluster" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_cluster(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/DescribeBroker" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_broker(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/TransferLeadership" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.transfer_leadership(request).await
+                        },
+                    )
+                }
+                "/tidelog.v1.Admin/AssignReplicas" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.assign_replicas(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/SetReplicationFactor" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.set_replication_factor(request).await
+                        },
+                    )
+                }
+                "/tidelog.v1.Admin/ReplaceBroker" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.replace_broker(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/RemoveBroker" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.remove_broker(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/SpreadReplicas" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.spread_replicas(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/RecoverPartition" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.recover_partition(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/UpgradeCluster" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.upgrade_cluster(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/SetLinkCuts" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.set_link_cuts(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/ListTier" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_tier(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/RestoreFromTier" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.restore_from_tier(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/VerifyTier" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.verify_tier(request).await },
+                    )
+                }
+                "/tidelog.v1.Admin/ClaimTier" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.claim_tier(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// A record to append with `ProduceRecords`.
@@ -5134,123 +3611,70 @@ impl Acks {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Broker`.
 #[cfg(feature = "client")]
 pub mod broker_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `ListOffsets`.
-    pub const LIST_OFFSETS: Method<
+    pub const LIST_OFFSETS: client::Method<
         super::ListOffsetsRequest,
         super::ListOffsetsResponse,
-    > = Method::new("/tidelog.v1.Broker/ListOffsets");
+    > = client::Method::new("/tidelog.v1.Broker/ListOffsets");
     /// The method `Metadata`.
-    pub const METADATA: Method<super::MetadataRequest, super::MetadataResponse> = Method::new(
-        "/tidelog.v1.Broker/Metadata",
-    );
+    pub const METADATA: client::Method<
+        super::MetadataRequest,
+        super::MetadataResponse,
+    > = client::Method::new("/tidelog.v1.Broker/Metadata");
     /// The method `InitProducerId`.
-    pub const INIT_PRODUCER_ID: Method<
+    pub const INIT_PRODUCER_ID: client::Method<
         super::InitProducerIdRequest,
         super::InitProducerIdResponse,
-    > = Method::new("/tidelog.v1.Broker/InitProducerId");
+    > = client::Method::new("/tidelog.v1.Broker/InitProducerId");
     /// The method `ProduceRecords`.
-    pub const PRODUCE_RECORDS: Method<
+    pub const PRODUCE_RECORDS: client::Method<
         super::ProduceRecordsRequest,
         super::ProduceRecordsResponse,
-    > = Method::new("/tidelog.v1.Broker/ProduceRecords");
+    > = client::Method::new("/tidelog.v1.Broker/ProduceRecords");
     /// Produces and fetches records. Every broker serves the partitions that it hosts.
     ///
     /// Messages are limited to 17 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
     /// receive at most 4 MiB by default. Responses exceed that only if a single record or record batch does. Clients of
     /// topics with such records raise the limit of their library:
     ///
-    ///   Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(17 << 20))
-    ///   Python   grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 17 << 20)])
-    ///   Java     ManagedChannelBuilder.maxInboundMessageSize(17 << 20)
-    ///   C#       new GrpcChannelOptions { MaxReceiveMessageSize = 17 << 20 }
-    ///   Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 17 << 20 })
-    ///   C++      ChannelArguments::SetMaxReceiveMessageSize(17 << 20)
-    ///   grpcurl  -max-msg-sz 17825792
+    ///    Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(17 << 20))
+    ///    Python   grpc.insecure_channel(address, options=\[("grpc.max_receive_message_length", 17 << 20)\])
+    ///    Java     ManagedChannelBuilder.maxInboundMessageSize(17 << 20)
+    ///    C#       new GrpcChannelOptions { MaxReceiveMessageSize = 17 << 20 }
+    ///    Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 17 << 20 })
+    ///    C++      ChannelArguments::SetMaxReceiveMessageSize(17 << 20)
+    ///    grpcurl  -max-msg-sz 17825792
     ///
     /// Unary calls that exceed their gRPC deadline end with DEADLINE_EXCEEDED. Streams stay open until either side closes
     /// them.
     #[derive(Debug, Clone)]
     pub struct BrokerClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> BrokerClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> BrokerClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> BrokerClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            BrokerClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Appends record batches, for clients that encode batches themselves.
         ///
@@ -5266,25 +3690,16 @@ pub mod broker_client {
         pub async fn produce(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ProduceResponse>>,
+        ) -> Result<
+            tonic::Response<tonic::Streaming<super::ProduceResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
+            client::streaming(
+                    &mut self.grpc,
+                    "/tidelog.v1.Broker/Produce",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Broker/Produce",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Broker", "Produce"));
-            self.inner.streaming(req, path, codec).await
         }
         /// Streams committed record batches, for clients that decode batches themselves.
         ///
@@ -5298,23 +3713,16 @@ pub mod broker_client {
         pub async fn fetch(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::FetchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::FetchResponse>>,
+        ) -> Result<
+            tonic::Response<tonic::Streaming<super::FetchResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
+            client::streaming(
+                    &mut self.grpc,
+                    "/tidelog.v1.Broker/Fetch",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/tidelog.v1.Broker/Fetch");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Broker", "Fetch"));
-            self.inner.streaming(req, path, codec).await
         }
         /// Returns offsets of partitions: the earliest, the latest, or the first at or after a timestamp.
         ///
@@ -5322,26 +3730,8 @@ pub mod broker_client {
         pub async fn list_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Broker/ListOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Broker", "ListOffsets"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListOffsetsResponse>, tonic::Status> {
+            LIST_OFFSETS.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns the brokers, the topics and the leaders of their partitions.
         ///
@@ -5350,26 +3740,8 @@ pub mod broker_client {
         pub async fn metadata(
             &mut self,
             request: impl tonic::IntoRequest<super::MetadataRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::MetadataResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Broker/Metadata",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Broker", "Metadata"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::MetadataResponse>, tonic::Status> {
+            METADATA.call(&mut self.grpc, request.into_request()).await
         }
         /// Assigns a producer id to an idempotent producer, so that its retries append no duplicates.
         ///
@@ -5378,26 +3750,8 @@ pub mod broker_client {
         pub async fn init_producer_id(
             &mut self,
             request: impl tonic::IntoRequest<super::InitProducerIdRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitProducerIdResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Broker/InitProducerId",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Broker", "InitProducerId"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::InitProducerIdResponse>, tonic::Status> {
+            INIT_PRODUCER_ID.call(&mut self.grpc, request.into_request()).await
         }
         /// Appends plain records, which the broker groups into batches. Not idempotent: a retry after a lost response may
         /// append duplicates. Any broker accepts the records and forwards them to the partition leaders. They fail with
@@ -5408,26 +3762,8 @@ pub mod broker_client {
         pub async fn produce_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ProduceRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ProduceRecordsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Broker/ProduceRecords",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Broker", "ProduceRecords"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ProduceRecordsResponse>, tonic::Status> {
+            PRODUCE_RECORDS.call(&mut self.grpc, request.into_request()).await
         }
         /// Streams plain records of one partition. gRPC controls the flow: the broker sends as fast as the client reads.
         ///
@@ -5436,49 +3772,49 @@ pub mod broker_client {
         pub async fn fetch_records(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::FetchRecordsResponse>>,
+        ) -> Result<
+            tonic::Response<tonic::Streaming<super::FetchRecordsResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
+            client::server_streaming(
+                    &mut self.grpc,
+                    "/tidelog.v1.Broker/FetchRecords",
+                    request.into_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Broker/FetchRecords",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Broker", "FetchRecords"));
-            self.inner.server_streaming(req, path, codec).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Broker`.
 #[cfg(feature = "server")]
 pub mod broker_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with BrokerServer.
-    #[async_trait]
-    pub trait Broker: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Produce method.
-        type ProduceStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ProduceResponse, tonic::Status>,
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.v1.Broker";
+    /// Produces and fetches records. Every broker serves the partitions that it hosts.
+    ///
+    /// Messages are limited to 17 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
+    /// receive at most 4 MiB by default. Responses exceed that only if a single record or record batch does. Clients of
+    /// topics with such records raise the limit of their library:
+    ///
+    ///    Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(17 << 20))
+    ///    Python   grpc.insecure_channel(address, options=\[("grpc.max_receive_message_length", 17 << 20)\])
+    ///    Java     ManagedChannelBuilder.maxInboundMessageSize(17 << 20)
+    ///    C#       new GrpcChannelOptions { MaxReceiveMessageSize = 17 << 20 }
+    ///    Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 17 << 20 })
+    ///    C++      ChannelArguments::SetMaxReceiveMessageSize(17 << 20)
+    ///    grpcurl  -max-msg-sz 17825792
+    ///
+    /// Unary calls that exceed their gRPC deadline end with DEADLINE_EXCEEDED. Streams stay open until either side closes
+    /// them.
+    pub trait Broker: Send + Sync + 'static {
+        /// The responses of `Produce`.
+        type ProduceStream: server::Stream<
+                Item = Result<super::ProduceResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Appends record batches, for clients that encode batches themselves.
         ///
@@ -5491,15 +3827,17 @@ pub mod broker_server {
         ///
         /// Permissions: `write` on the topic of each batch, and on its transactional id.
         /// Usage: produce.
-        async fn produce(
+        fn produce(
             &self,
             request: tonic::Request<tonic::Streaming<super::ProduceRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::ProduceStream>, tonic::Status>;
-        /// Server streaming response type for the Fetch method.
-        type FetchStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::FetchResponse, tonic::Status>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::ProduceStream>, tonic::Status>,
+        > + Send;
+        /// The responses of `Fetch`.
+        type FetchStream: server::Stream<
+                Item = Result<super::FetchResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Streams committed record batches, for clients that decode batches themselves.
         ///
@@ -5510,521 +3848,176 @@ pub mod broker_server {
         ///
         /// Permissions: `read` on each topic.
         /// Usage: fetch.
-        async fn fetch(
+        fn fetch(
             &self,
             request: tonic::Request<tonic::Streaming<super::FetchRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::FetchStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::FetchStream>, tonic::Status>,
+        > + Send;
         /// Returns offsets of partitions: the earliest, the latest, or the first at or after a timestamp.
         ///
         /// Permissions: `describe` on each topic.
-        async fn list_offsets(
+        fn list_offsets(
             &self,
             request: tonic::Request<super::ListOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOffsetsResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListOffsetsResponse>, tonic::Status>,
+        > + Send;
         /// Returns the brokers, the topics and the leaders of their partitions.
         ///
         /// Permissions: `describe` on each topic; `create` to create a missing one.
         /// Usage: essential.
-        async fn metadata(
+        fn metadata(
             &self,
             request: tonic::Request<super::MetadataRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::MetadataResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::MetadataResponse>, tonic::Status>,
+        > + Send;
         /// Assigns a producer id to an idempotent producer, so that its retries append no duplicates.
         ///
         /// Permissions: a login.
         /// Usage: essential.
-        async fn init_producer_id(
+        fn init_producer_id(
             &self,
             request: tonic::Request<super::InitProducerIdRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitProducerIdResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::InitProducerIdResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Appends plain records, which the broker groups into batches. Not idempotent: a retry after a lost response may
         /// append duplicates. Any broker accepts the records and forwards them to the partition leaders. They fail with
         /// NOT_LEADER or LEADER_NOT_AVAILABLE while the leader changes or is unreachable.
         ///
         /// Permissions: `write` on the topic.
         /// Usage: produce.
-        async fn produce_records(
+        fn produce_records(
             &self,
             request: tonic::Request<super::ProduceRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ProduceRecordsResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the FetchRecords method.
-        type FetchRecordsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::FetchRecordsResponse, tonic::Status>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ProduceRecordsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// The responses of `FetchRecords`.
+        type FetchRecordsStream: server::Stream<
+                Item = Result<super::FetchRecordsResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Streams plain records of one partition. gRPC controls the flow: the broker sends as fast as the client reads.
         ///
         /// Permissions: `read` on the topic.
         /// Usage: fetch.
-        async fn fetch_records(
+        fn fetch_records(
             &self,
             request: tonic::Request<super::FetchRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::FetchRecordsStream>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::FetchRecordsStream>, tonic::Status>,
+        > + Send;
     }
-    /// Produces and fetches records. Every broker serves the partitions that it hosts.
-    ///
-    /// Messages are limited to 17 MiB in both directions. Larger requests fail with RESOURCE_EXHAUSTED. Most gRPC libraries
-    /// receive at most 4 MiB by default. Responses exceed that only if a single record or record batch does. Clients of
-    /// topics with such records raise the limit of their library:
-    ///
-    ///   Go       grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(17 << 20))
-    ///   Python   grpc.insecure_channel(address, options=[("grpc.max_receive_message_length", 17 << 20)])
-    ///   Java     ManagedChannelBuilder.maxInboundMessageSize(17 << 20)
-    ///   C#       new GrpcChannelOptions { MaxReceiveMessageSize = 17 << 20 }
-    ///   Node.js  new Client(address, credentials, { "grpc.max_receive_message_length": 17 << 20 })
-    ///   C++      ChannelArguments::SetMaxReceiveMessageSize(17 << 20)
-    ///   grpcurl  -max-msg-sz 17825792
-    ///
-    /// Unary calls that exceed their gRPC deadline end with DEADLINE_EXCEEDED. Streams stay open until either side closes
-    /// them.
+    /// Passes each call to its handler in [`Broker`].
     #[derive(Debug)]
     pub struct BrokerServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> BrokerServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for BrokerServer<T>
-    where
-        T: Broker,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.v1.Broker/Produce" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProduceSvc<T: Broker>(pub Arc<T>);
-                    impl<
-                        T: Broker,
-                    > tonic::server::StreamingService<super::ProduceRequest>
-                    for ProduceSvc<T> {
-                        type Response = super::ProduceResponse;
-                        type ResponseStream = T::ProduceStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::ProduceRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Broker>::produce(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProduceSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Broker/Fetch" => {
-                    #[allow(non_camel_case_types)]
-                    struct FetchSvc<T: Broker>(pub Arc<T>);
-                    impl<T: Broker> tonic::server::StreamingService<super::FetchRequest>
-                    for FetchSvc<T> {
-                        type Response = super::FetchResponse;
-                        type ResponseStream = T::FetchStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::FetchRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Broker>::fetch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FetchSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Broker/ListOffsets" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListOffsetsSvc<T: Broker>(pub Arc<T>);
-                    impl<
-                        T: Broker,
-                    > tonic::server::UnaryService<super::ListOffsetsRequest>
-                    for ListOffsetsSvc<T> {
-                        type Response = super::ListOffsetsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListOffsetsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Broker>::list_offsets(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListOffsetsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Broker/Metadata" => {
-                    #[allow(non_camel_case_types)]
-                    struct MetadataSvc<T: Broker>(pub Arc<T>);
-                    impl<T: Broker> tonic::server::UnaryService<super::MetadataRequest>
-                    for MetadataSvc<T> {
-                        type Response = super::MetadataResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MetadataRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Broker>::metadata(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MetadataSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Broker/InitProducerId" => {
-                    #[allow(non_camel_case_types)]
-                    struct InitProducerIdSvc<T: Broker>(pub Arc<T>);
-                    impl<
-                        T: Broker,
-                    > tonic::server::UnaryService<super::InitProducerIdRequest>
-                    for InitProducerIdSvc<T> {
-                        type Response = super::InitProducerIdResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InitProducerIdRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Broker>::init_producer_id(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InitProducerIdSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Broker/ProduceRecords" => {
-                    #[allow(non_camel_case_types)]
-                    struct ProduceRecordsSvc<T: Broker>(pub Arc<T>);
-                    impl<
-                        T: Broker,
-                    > tonic::server::UnaryService<super::ProduceRecordsRequest>
-                    for ProduceRecordsSvc<T> {
-                        type Response = super::ProduceRecordsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ProduceRecordsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Broker>::produce_records(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ProduceRecordsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Broker/FetchRecords" => {
-                    #[allow(non_camel_case_types)]
-                    struct FetchRecordsSvc<T: Broker>(pub Arc<T>);
-                    impl<
-                        T: Broker,
-                    > tonic::server::ServerStreamingService<super::FetchRecordsRequest>
-                    for FetchRecordsSvc<T> {
-                        type Response = super::FetchRecordsResponse;
-                        type ResponseStream = T::FetchRecordsStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FetchRecordsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Broker>::fetch_records(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FetchRecordsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for BrokerServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.v1.Broker";
     impl<T> tonic::server::NamedService for BrokerServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Broker> tonic::codegen::Service<server::HttpRequest> for BrokerServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.v1.Broker/Produce" => {
+                    server::streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.produce(request).await },
+                    )
+                }
+                "/tidelog.v1.Broker/Fetch" => {
+                    server::streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.fetch(request).await },
+                    )
+                }
+                "/tidelog.v1.Broker/ListOffsets" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_offsets(request).await },
+                    )
+                }
+                "/tidelog.v1.Broker/Metadata" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.metadata(request).await },
+                    )
+                }
+                "/tidelog.v1.Broker/InitProducerId" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.init_producer_id(request).await },
+                    )
+                }
+                "/tidelog.v1.Broker/ProduceRecords" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.produce_records(request).await },
+                    )
+                }
+                "/tidelog.v1.Broker/FetchRecords" => {
+                    server::server_streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.fetch_records(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// Request of a group member.
@@ -6476,44 +4469,35 @@ impl Assignor {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Groups`.
 #[cfg(feature = "client")]
 pub mod groups_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `CommitOffsets`.
-    pub const COMMIT_OFFSETS: Method<
+    pub const COMMIT_OFFSETS: client::Method<
         super::CommitOffsetsRequest,
         super::CommitOffsetsResponse,
-    > = Method::new("/tidelog.v1.Groups/CommitOffsets");
+    > = client::Method::new("/tidelog.v1.Groups/CommitOffsets");
     /// The method `DescribeGroup`.
-    pub const DESCRIBE_GROUP: Method<
+    pub const DESCRIBE_GROUP: client::Method<
         super::DescribeGroupRequest,
         super::DescribeGroupResponse,
-    > = Method::new("/tidelog.v1.Groups/DescribeGroup");
+    > = client::Method::new("/tidelog.v1.Groups/DescribeGroup");
     /// The method `ListGroups`.
-    pub const LIST_GROUPS: Method<super::ListGroupsRequest, super::ListGroupsResponse> = Method::new(
-        "/tidelog.v1.Groups/ListGroups",
-    );
+    pub const LIST_GROUPS: client::Method<
+        super::ListGroupsRequest,
+        super::ListGroupsResponse,
+    > = client::Method::new("/tidelog.v1.Groups/ListGroups");
     /// The method `DeleteOffsets`.
-    pub const DELETE_OFFSETS: Method<
+    pub const DELETE_OFFSETS: client::Method<
         super::DeleteOffsetsRequest,
         super::DeleteOffsetsResponse,
-    > = Method::new("/tidelog.v1.Groups/DeleteOffsets");
+    > = client::Method::new("/tidelog.v1.Groups/DeleteOffsets");
     /// The method `DeleteGroup`.
-    pub const DELETE_GROUP: Method<
+    pub const DELETE_GROUP: client::Method<
         super::DeleteGroupRequest,
         super::DeleteGroupResponse,
-    > = Method::new("/tidelog.v1.Groups/DeleteGroup");
+    > = client::Method::new("/tidelog.v1.Groups/DeleteGroup");
     /// Consumer groups: membership, partition assignment and committed offsets.
     ///
     /// The coordinator of a group is the leader of the group's partition of the topic `__coordinator`. The hash of the group
@@ -6521,72 +4505,28 @@ pub mod groups_client {
     /// first requests its metadata. Other brokers respond with NOT_LEADER, and with the leader if they know it.
     #[derive(Debug, Clone)]
     pub struct GroupsClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> GroupsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> GroupsClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> GroupsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            GroupsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Adds the caller to a group and streams its assignments.
         ///
@@ -6605,23 +4545,16 @@ pub mod groups_client {
         pub async fn join(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::JoinRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::JoinResponse>>,
+        ) -> Result<
+            tonic::Response<tonic::Streaming<super::JoinResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
+            client::streaming(
+                    &mut self.grpc,
+                    "/tidelog.v1.Groups/Join",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/tidelog.v1.Groups/Join");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Groups", "Join"));
-            self.inner.streaming(req, path, codec).await
         }
         /// Commits offsets for a group without members. Fails with NON_EMPTY_GROUP otherwise: members commit on their stream.
         ///
@@ -6630,26 +4563,8 @@ pub mod groups_client {
         pub async fn commit_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Groups/CommitOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Groups", "CommitOffsets"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::CommitOffsetsResponse>, tonic::Status> {
+            COMMIT_OFFSETS.call(&mut self.grpc, request.into_request()).await
         }
         /// Describes one group. Fails with GROUP_ID_NOT_FOUND if it does not exist.
         ///
@@ -6657,26 +4572,8 @@ pub mod groups_client {
         pub async fn describe_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Groups/DescribeGroup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Groups", "DescribeGroup"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeGroupResponse>, tonic::Status> {
+            DESCRIBE_GROUP.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists the groups that this broker coordinates. Fails with COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no
         /// leader, because the lists of all brokers together would lack its groups.
@@ -6685,26 +4582,8 @@ pub mod groups_client {
         pub async fn list_groups(
             &mut self,
             request: impl tonic::IntoRequest<super::ListGroupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListGroupsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Groups/ListGroups",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Groups", "ListGroups"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListGroupsResponse>, tonic::Status> {
+            LIST_GROUPS.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes committed offsets of partitions that are not assigned to a member.
         ///
@@ -6712,26 +4591,8 @@ pub mod groups_client {
         pub async fn delete_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Groups/DeleteOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Groups", "DeleteOffsets"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DeleteOffsetsResponse>, tonic::Status> {
+            DELETE_OFFSETS.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes a group without members, including its offsets. Fails with NON_EMPTY_GROUP otherwise.
         ///
@@ -6739,49 +4600,30 @@ pub mod groups_client {
         pub async fn delete_group(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Groups/DeleteGroup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Groups", "DeleteGroup"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DeleteGroupResponse>, tonic::Status> {
+            DELETE_GROUP.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Groups`.
 #[cfg(feature = "server")]
 pub mod groups_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with GroupsServer.
-    #[async_trait]
-    pub trait Groups: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Join method.
-        type JoinStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::JoinResponse, tonic::Status>,
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.v1.Groups";
+    /// Consumer groups: membership, partition assignment and committed offsets.
+    ///
+    /// The coordinator of a group is the leader of the group's partition of the topic `__coordinator`. The hash of the group
+    /// id selects the partition, as for record keys in Kafka's Java client (murmur2). The topic is created when a client
+    /// first requests its metadata. Other brokers respond with NOT_LEADER, and with the leader if they know it.
+    pub trait Groups: Send + Sync + 'static {
+        /// The responses of `Join`.
+        type JoinStream: server::Stream<
+                Item = Result<super::JoinResponse, tonic::Status>,
             >
-            + std::marker::Send
+            + Send
             + 'static;
         /// Adds the caller to a group and streams its assignments.
         ///
@@ -6797,449 +4639,153 @@ pub mod groups_server {
         ///
         /// Permissions: `read` on the group and on each topic; a pattern matches only topics with `read`.
         /// Usage: stream.
-        async fn join(
+        fn join(
             &self,
             request: tonic::Request<tonic::Streaming<super::JoinRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::JoinStream>, tonic::Status>;
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::JoinStream>, tonic::Status>,
+        > + Send;
         /// Commits offsets for a group without members. Fails with NON_EMPTY_GROUP otherwise: members commit on their stream.
         ///
         /// Permissions: `read` on the group and on each topic.
         /// Usage: essential.
-        async fn commit_offsets(
+        fn commit_offsets(
             &self,
             request: tonic::Request<super::CommitOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitOffsetsResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CommitOffsetsResponse>, tonic::Status>,
+        > + Send;
         /// Describes one group. Fails with GROUP_ID_NOT_FOUND if it does not exist.
         ///
         /// Permissions: `describe` on the group; names only the topics with `describe`.
-        async fn describe_group(
+        fn describe_group(
             &self,
             request: tonic::Request<super::DescribeGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeGroupResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DescribeGroupResponse>, tonic::Status>,
+        > + Send;
         /// Lists the groups that this broker coordinates. Fails with COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no
         /// leader, because the lists of all brokers together would lack its groups.
         ///
         /// Permissions: lists the groups with `describe`.
-        async fn list_groups(
+        fn list_groups(
             &self,
             request: tonic::Request<super::ListGroupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListGroupsResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListGroupsResponse>, tonic::Status>,
+        > + Send;
         /// Deletes committed offsets of partitions that are not assigned to a member.
         ///
         /// Permissions: `delete` on the group, and `read` on each topic.
-        async fn delete_offsets(
+        fn delete_offsets(
             &self,
             request: tonic::Request<super::DeleteOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteOffsetsResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteOffsetsResponse>, tonic::Status>,
+        > + Send;
         /// Deletes a group without members, including its offsets. Fails with NON_EMPTY_GROUP otherwise.
         ///
         /// Permissions: `delete` on the group.
-        async fn delete_group(
+        fn delete_group(
             &self,
             request: tonic::Request<super::DeleteGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteGroupResponse>,
-            tonic::Status,
-        >;
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteGroupResponse>, tonic::Status>,
+        > + Send;
     }
-    /// Consumer groups: membership, partition assignment and committed offsets.
-    ///
-    /// The coordinator of a group is the leader of the group's partition of the topic `__coordinator`. The hash of the group
-    /// id selects the partition, as for record keys in Kafka's Java client (murmur2). The topic is created when a client
-    /// first requests its metadata. Other brokers respond with NOT_LEADER, and with the leader if they know it.
+    /// Passes each call to its handler in [`Groups`].
     #[derive(Debug)]
     pub struct GroupsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> GroupsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for GroupsServer<T>
-    where
-        T: Groups,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.v1.Groups/Join" => {
-                    #[allow(non_camel_case_types)]
-                    struct JoinSvc<T: Groups>(pub Arc<T>);
-                    impl<T: Groups> tonic::server::StreamingService<super::JoinRequest>
-                    for JoinSvc<T> {
-                        type Response = super::JoinResponse;
-                        type ResponseStream = T::JoinStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<tonic::Streaming<super::JoinRequest>>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Groups>::join(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = JoinSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Groups/CommitOffsets" => {
-                    #[allow(non_camel_case_types)]
-                    struct CommitOffsetsSvc<T: Groups>(pub Arc<T>);
-                    impl<
-                        T: Groups,
-                    > tonic::server::UnaryService<super::CommitOffsetsRequest>
-                    for CommitOffsetsSvc<T> {
-                        type Response = super::CommitOffsetsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CommitOffsetsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Groups>::commit_offsets(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CommitOffsetsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Groups/DescribeGroup" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeGroupSvc<T: Groups>(pub Arc<T>);
-                    impl<
-                        T: Groups,
-                    > tonic::server::UnaryService<super::DescribeGroupRequest>
-                    for DescribeGroupSvc<T> {
-                        type Response = super::DescribeGroupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Groups>::describe_group(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeGroupSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Groups/ListGroups" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListGroupsSvc<T: Groups>(pub Arc<T>);
-                    impl<T: Groups> tonic::server::UnaryService<super::ListGroupsRequest>
-                    for ListGroupsSvc<T> {
-                        type Response = super::ListGroupsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListGroupsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Groups>::list_groups(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListGroupsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Groups/DeleteOffsets" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteOffsetsSvc<T: Groups>(pub Arc<T>);
-                    impl<
-                        T: Groups,
-                    > tonic::server::UnaryService<super::DeleteOffsetsRequest>
-                    for DeleteOffsetsSvc<T> {
-                        type Response = super::DeleteOffsetsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteOffsetsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Groups>::delete_offsets(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteOffsetsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Groups/DeleteGroup" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteGroupSvc<T: Groups>(pub Arc<T>);
-                    impl<
-                        T: Groups,
-                    > tonic::server::UnaryService<super::DeleteGroupRequest>
-                    for DeleteGroupSvc<T> {
-                        type Response = super::DeleteGroupResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteGroupRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Groups>::delete_group(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteGroupSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for GroupsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.v1.Groups";
     impl<T> tonic::server::NamedService for GroupsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Groups> tonic::codegen::Service<server::HttpRequest> for GroupsServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.v1.Groups/Join" => {
+                    server::streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.join(request).await },
+                    )
+                }
+                "/tidelog.v1.Groups/CommitOffsets" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.commit_offsets(request).await },
+                    )
+                }
+                "/tidelog.v1.Groups/DescribeGroup" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_group(request).await },
+                    )
+                }
+                "/tidelog.v1.Groups/ListGroups" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_groups(request).await },
+                    )
+                }
+                "/tidelog.v1.Groups/DeleteOffsets" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_offsets(request).await },
+                    )
+                }
+                "/tidelog.v1.Groups/DeleteGroup" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_group(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// The settings of a mirror. In a request, an absent field keeps its value or has its default. Patterns are regular
@@ -7691,138 +5237,85 @@ impl MirrorState {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Mirrors`.
 #[cfg(feature = "client")]
 pub mod mirrors_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `PutMirror`.
-    pub const PUT_MIRROR: Method<super::PutMirrorRequest, super::PutMirrorResponse> = Method::new(
-        "/tidelog.v1.Mirrors/PutMirror",
-    );
+    pub const PUT_MIRROR: client::Method<
+        super::PutMirrorRequest,
+        super::PutMirrorResponse,
+    > = client::Method::new("/tidelog.v1.Mirrors/PutMirror");
     /// The method `ListMirrors`.
-    pub const LIST_MIRRORS: Method<
+    pub const LIST_MIRRORS: client::Method<
         super::ListMirrorsRequest,
         super::ListMirrorsResponse,
-    > = Method::new("/tidelog.v1.Mirrors/ListMirrors");
+    > = client::Method::new("/tidelog.v1.Mirrors/ListMirrors");
     /// The method `DescribeMirror`.
-    pub const DESCRIBE_MIRROR: Method<
+    pub const DESCRIBE_MIRROR: client::Method<
         super::DescribeMirrorRequest,
         super::DescribeMirrorResponse,
-    > = Method::new("/tidelog.v1.Mirrors/DescribeMirror");
+    > = client::Method::new("/tidelog.v1.Mirrors/DescribeMirror");
     /// The method `PauseMirror`.
-    pub const PAUSE_MIRROR: Method<
+    pub const PAUSE_MIRROR: client::Method<
         super::PauseMirrorRequest,
         super::PauseMirrorResponse,
-    > = Method::new("/tidelog.v1.Mirrors/PauseMirror");
+    > = client::Method::new("/tidelog.v1.Mirrors/PauseMirror");
     /// The method `PromoteMirror`.
-    pub const PROMOTE_MIRROR: Method<
+    pub const PROMOTE_MIRROR: client::Method<
         super::PromoteMirrorRequest,
         super::PromoteMirrorResponse,
-    > = Method::new("/tidelog.v1.Mirrors/PromoteMirror");
+    > = client::Method::new("/tidelog.v1.Mirrors/PromoteMirror");
     /// The method `VerifyMirror`.
-    pub const VERIFY_MIRROR: Method<
+    pub const VERIFY_MIRROR: client::Method<
         super::VerifyMirrorRequest,
         super::VerifyMirrorResponse,
-    > = Method::new("/tidelog.v1.Mirrors/VerifyMirror");
+    > = client::Method::new("/tidelog.v1.Mirrors/VerifyMirror");
     /// The method `DeleteMirror`.
-    pub const DELETE_MIRROR: Method<
+    pub const DELETE_MIRROR: client::Method<
         super::DeleteMirrorRequest,
         super::DeleteMirrorResponse,
-    > = Method::new("/tidelog.v1.Mirrors/DeleteMirror");
+    > = client::Method::new("/tidelog.v1.Mirrors/DeleteMirror");
     /// The method `CheckMirrorSource`.
-    pub const CHECK_MIRROR_SOURCE: Method<
+    pub const CHECK_MIRROR_SOURCE: client::Method<
         super::CheckMirrorSourceRequest,
         super::CheckMirrorSourceResponse,
-    > = Method::new("/tidelog.v1.Mirrors/CheckMirrorSource");
+    > = client::Method::new("/tidelog.v1.Mirrors/CheckMirrorSource");
     /// The method `PlanReplacement`.
-    pub const PLAN_REPLACEMENT: Method<
+    pub const PLAN_REPLACEMENT: client::Method<
         super::PlanReplacementRequest,
         super::PlanReplacementResponse,
-    > = Method::new("/tidelog.v1.Mirrors/PlanReplacement");
+    > = client::Method::new("/tidelog.v1.Mirrors/PlanReplacement");
     /// The method `ExportLogins`.
-    pub const EXPORT_LOGINS: Method<
+    pub const EXPORT_LOGINS: client::Method<
         super::ExportLoginsRequest,
         super::ExportLoginsResponse,
-    > = Method::new("/tidelog.v1.Mirrors/ExportLogins");
+    > = client::Method::new("/tidelog.v1.Mirrors/ExportLogins");
     /// Manages mirrors. Any broker answers each call. Changes need cluster version 4.
     #[derive(Debug, Clone)]
     pub struct MirrorsClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> MirrorsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> MirrorsClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> MirrorsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            MirrorsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Creates or changes a mirror, after every running broker has reached its source.
         ///
@@ -7831,26 +5324,8 @@ pub mod mirrors_client {
         pub async fn put_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::PutMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PutMirrorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/PutMirror",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "PutMirror"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::PutMirrorResponse>, tonic::Status> {
+            PUT_MIRROR.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists the mirrors with their topics.
         ///
@@ -7858,26 +5333,8 @@ pub mod mirrors_client {
         pub async fn list_mirrors(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMirrorsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListMirrorsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/ListMirrors",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "ListMirrors"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListMirrorsResponse>, tonic::Status> {
+            LIST_MIRRORS.call(&mut self.grpc, request.into_request()).await
         }
         /// Reports the progress of a mirror.
         ///
@@ -7885,26 +5342,8 @@ pub mod mirrors_client {
         pub async fn describe_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeMirrorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/DescribeMirror",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "DescribeMirror"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeMirrorResponse>, tonic::Status> {
+            DESCRIBE_MIRROR.call(&mut self.grpc, request.into_request()).await
         }
         /// Pauses or resumes a mirror.
         ///
@@ -7912,26 +5351,8 @@ pub mod mirrors_client {
         pub async fn pause_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::PauseMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PauseMirrorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/PauseMirror",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "PauseMirror"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::PauseMirrorResponse>, tonic::Status> {
+            PAUSE_MIRROR.call(&mut self.grpc, request.into_request()).await
         }
         /// Ends the copy of topics, and opens them for producers. Repeat the call until it waits for nothing.
         ///
@@ -7939,26 +5360,8 @@ pub mod mirrors_client {
         pub async fn promote_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PromoteMirrorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/PromoteMirror",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "PromoteMirror"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::PromoteMirrorResponse>, tonic::Status> {
+            PROMOTE_MIRROR.call(&mut self.grpc, request.into_request()).await
         }
         /// Compares a part of a partition with the source.
         ///
@@ -7966,26 +5369,8 @@ pub mod mirrors_client {
         pub async fn verify_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyMirrorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/VerifyMirror",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "VerifyMirror"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::VerifyMirrorResponse>, tonic::Status> {
+            VERIFY_MIRROR.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes a mirror whose topics are all promoted. The topics stay.
         ///
@@ -7993,26 +5378,8 @@ pub mod mirrors_client {
         pub async fn delete_mirror(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteMirrorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/DeleteMirror",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "DeleteMirror"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DeleteMirrorResponse>, tonic::Status> {
+            DELETE_MIRROR.call(&mut self.grpc, request.into_request()).await
         }
         /// Checks that the called broker can reach a source.
         ///
@@ -8020,26 +5387,8 @@ pub mod mirrors_client {
         pub async fn check_mirror_source(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckMirrorSourceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckMirrorSourceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/CheckMirrorSource",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "CheckMirrorSource"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::CheckMirrorSourceResponse>, tonic::Status> {
+            CHECK_MIRROR_SOURCE.call(&mut self.grpc, request.into_request()).await
         }
         /// Checks a new mirror, and lists the topics of this cluster that must be deleted for it. Changes nothing.
         ///
@@ -8047,26 +5396,8 @@ pub mod mirrors_client {
         pub async fn plan_replacement(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanReplacementRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlanReplacementResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/PlanReplacement",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "PlanReplacement"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::PlanReplacementResponse>, tonic::Status> {
+            PLAN_REPLACEMENT.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns this cluster's users, roles, rules, quotas, password verifiers and token hashes, for its standby. Needs
         /// cluster version 5, and TLS once there is a user.
@@ -8075,730 +5406,246 @@ pub mod mirrors_client {
         pub async fn export_logins(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportLoginsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportLoginsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Mirrors/ExportLogins",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Mirrors", "ExportLogins"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ExportLoginsResponse>, tonic::Status> {
+            EXPORT_LOGINS.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Mirrors`.
 #[cfg(feature = "server")]
 pub mod mirrors_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with MirrorsServer.
-    #[async_trait]
-    pub trait Mirrors: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.v1.Mirrors";
+    /// Manages mirrors. Any broker answers each call. Changes need cluster version 4.
+    pub trait Mirrors: Send + Sync + 'static {
         /// Creates or changes a mirror, after every running broker has reached its source.
         ///
         /// Permissions: `alter` on `cluster`; the mirror then needs its owner's `create`, `write` and `read` on topics, `read`
         /// on groups and `alter` on queues; a standby also needs `alter` on `security`.
-        async fn put_mirror(
+        fn put_mirror(
             &self,
             request: tonic::Request<super::PutMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PutMirrorResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PutMirrorResponse>, tonic::Status>,
+        > + Send;
         /// Lists the mirrors with their topics.
         ///
         /// Permissions: lists the topics with `describe`; `describe` on `cluster` for the settings.
-        async fn list_mirrors(
+        fn list_mirrors(
             &self,
             request: tonic::Request<super::ListMirrorsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListMirrorsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListMirrorsResponse>, tonic::Status>,
+        > + Send;
         /// Reports the progress of a mirror.
         ///
         /// Permissions: `describe` on `cluster`; lists the topics and groups with `describe`.
-        async fn describe_mirror(
+        fn describe_mirror(
             &self,
             request: tonic::Request<super::DescribeMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeMirrorResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeMirrorResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Pauses or resumes a mirror.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn pause_mirror(
+        fn pause_mirror(
             &self,
             request: tonic::Request<super::PauseMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PauseMirrorResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PauseMirrorResponse>, tonic::Status>,
+        > + Send;
         /// Ends the copy of topics, and opens them for producers. Repeat the call until it waits for nothing.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn promote_mirror(
+        fn promote_mirror(
             &self,
             request: tonic::Request<super::PromoteMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PromoteMirrorResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PromoteMirrorResponse>, tonic::Status>,
+        > + Send;
         /// Compares a part of a partition with the source.
         ///
         /// Permissions: `alter` on `cluster`, and `describe` on the topic.
-        async fn verify_mirror(
+        fn verify_mirror(
             &self,
             request: tonic::Request<super::VerifyMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyMirrorResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::VerifyMirrorResponse>, tonic::Status>,
+        > + Send;
         /// Deletes a mirror whose topics are all promoted. The topics stay.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn delete_mirror(
+        fn delete_mirror(
             &self,
             request: tonic::Request<super::DeleteMirrorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteMirrorResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteMirrorResponse>, tonic::Status>,
+        > + Send;
         /// Checks that the called broker can reach a source.
         ///
         /// Permissions: `alter` on `cluster`.
-        async fn check_mirror_source(
+        fn check_mirror_source(
             &self,
             request: tonic::Request<super::CheckMirrorSourceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckMirrorSourceResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CheckMirrorSourceResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Checks a new mirror, and lists the topics of this cluster that must be deleted for it. Changes nothing.
         ///
         /// Permissions: as `PutMirror`.
-        async fn plan_replacement(
+        fn plan_replacement(
             &self,
             request: tonic::Request<super::PlanReplacementRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PlanReplacementResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::PlanReplacementResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Returns this cluster's users, roles, rules, quotas, password verifiers and token hashes, for its standby. Needs
         /// cluster version 5, and TLS once there is a user.
         ///
         /// Permissions: `read` on `security` and TLS, even in an open cluster once it has a user.
-        async fn export_logins(
+        fn export_logins(
             &self,
             request: tonic::Request<super::ExportLoginsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportLoginsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportLoginsResponse>, tonic::Status>,
+        > + Send;
     }
-    /// Manages mirrors. Any broker answers each call. Changes need cluster version 4.
+    /// Passes each call to its handler in [`Mirrors`].
     #[derive(Debug)]
     pub struct MirrorsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> MirrorsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for MirrorsServer<T>
-    where
-        T: Mirrors,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.v1.Mirrors/PutMirror" => {
-                    #[allow(non_camel_case_types)]
-                    struct PutMirrorSvc<T: Mirrors>(pub Arc<T>);
-                    impl<T: Mirrors> tonic::server::UnaryService<super::PutMirrorRequest>
-                    for PutMirrorSvc<T> {
-                        type Response = super::PutMirrorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PutMirrorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::put_mirror(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PutMirrorSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/ListMirrors" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListMirrorsSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::ListMirrorsRequest>
-                    for ListMirrorsSvc<T> {
-                        type Response = super::ListMirrorsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListMirrorsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::list_mirrors(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListMirrorsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/DescribeMirror" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeMirrorSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::DescribeMirrorRequest>
-                    for DescribeMirrorSvc<T> {
-                        type Response = super::DescribeMirrorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeMirrorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::describe_mirror(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeMirrorSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/PauseMirror" => {
-                    #[allow(non_camel_case_types)]
-                    struct PauseMirrorSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::PauseMirrorRequest>
-                    for PauseMirrorSvc<T> {
-                        type Response = super::PauseMirrorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PauseMirrorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::pause_mirror(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PauseMirrorSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/PromoteMirror" => {
-                    #[allow(non_camel_case_types)]
-                    struct PromoteMirrorSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::PromoteMirrorRequest>
-                    for PromoteMirrorSvc<T> {
-                        type Response = super::PromoteMirrorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PromoteMirrorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::promote_mirror(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PromoteMirrorSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/VerifyMirror" => {
-                    #[allow(non_camel_case_types)]
-                    struct VerifyMirrorSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::VerifyMirrorRequest>
-                    for VerifyMirrorSvc<T> {
-                        type Response = super::VerifyMirrorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VerifyMirrorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::verify_mirror(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VerifyMirrorSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/DeleteMirror" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteMirrorSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::DeleteMirrorRequest>
-                    for DeleteMirrorSvc<T> {
-                        type Response = super::DeleteMirrorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteMirrorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::delete_mirror(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteMirrorSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/CheckMirrorSource" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckMirrorSourceSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::CheckMirrorSourceRequest>
-                    for CheckMirrorSourceSvc<T> {
-                        type Response = super::CheckMirrorSourceResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckMirrorSourceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::check_mirror_source(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckMirrorSourceSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/PlanReplacement" => {
-                    #[allow(non_camel_case_types)]
-                    struct PlanReplacementSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::PlanReplacementRequest>
-                    for PlanReplacementSvc<T> {
-                        type Response = super::PlanReplacementResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PlanReplacementRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::plan_replacement(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PlanReplacementSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Mirrors/ExportLogins" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportLoginsSvc<T: Mirrors>(pub Arc<T>);
-                    impl<
-                        T: Mirrors,
-                    > tonic::server::UnaryService<super::ExportLoginsRequest>
-                    for ExportLoginsSvc<T> {
-                        type Response = super::ExportLoginsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportLoginsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mirrors>::export_logins(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportLoginsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for MirrorsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.v1.Mirrors";
     impl<T> tonic::server::NamedService for MirrorsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Mirrors> tonic::codegen::Service<server::HttpRequest> for MirrorsServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.v1.Mirrors/PutMirror" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.put_mirror(request).await },
+                    )
+                }
+                "/tidelog.v1.Mirrors/ListMirrors" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_mirrors(request).await },
+                    )
+                }
+                "/tidelog.v1.Mirrors/DescribeMirror" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_mirror(request).await },
+                    )
+                }
+                "/tidelog.v1.Mirrors/PauseMirror" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.pause_mirror(request).await },
+                    )
+                }
+                "/tidelog.v1.Mirrors/PromoteMirror" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.promote_mirror(request).await },
+                    )
+                }
+                "/tidelog.v1.Mirrors/VerifyMirror" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.verify_mirror(request).await },
+                    )
+                }
+                "/tidelog.v1.Mirrors/DeleteMirror" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_mirror(request).await },
+                    )
+                }
+                "/tidelog.v1.Mirrors/CheckMirrorSource" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.check_mirror_source(request).await
+                        },
+                    )
+                }
+                "/tidelog.v1.Mirrors/PlanReplacement" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.plan_replacement(request).await },
+                    )
+                }
+                "/tidelog.v1.Mirrors/ExportLogins" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.export_logins(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// A request of a queue member.
@@ -9804,87 +6651,80 @@ impl RecordAction {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Queues`.
 #[cfg(feature = "client")]
 pub mod queues_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `PutQueue`.
-    pub const PUT_QUEUE: Method<super::PutQueueRequest, super::PutQueueResponse> = Method::new(
-        "/tidelog.v1.Queues/PutQueue",
-    );
+    pub const PUT_QUEUE: client::Method<
+        super::PutQueueRequest,
+        super::PutQueueResponse,
+    > = client::Method::new("/tidelog.v1.Queues/PutQueue");
     /// The method `DeleteQueue`.
-    pub const DELETE_QUEUE: Method<
+    pub const DELETE_QUEUE: client::Method<
         super::DeleteQueueRequest,
         super::DeleteQueueResponse,
-    > = Method::new("/tidelog.v1.Queues/DeleteQueue");
+    > = client::Method::new("/tidelog.v1.Queues/DeleteQueue");
     /// The method `ListQueues`.
-    pub const LIST_QUEUES: Method<super::ListQueuesRequest, super::ListQueuesResponse> = Method::new(
-        "/tidelog.v1.Queues/ListQueues",
-    );
+    pub const LIST_QUEUES: client::Method<
+        super::ListQueuesRequest,
+        super::ListQueuesResponse,
+    > = client::Method::new("/tidelog.v1.Queues/ListQueues");
     /// The method `DescribeQueue`.
-    pub const DESCRIBE_QUEUE: Method<
+    pub const DESCRIBE_QUEUE: client::Method<
         super::DescribeQueueRequest,
         super::DescribeQueueResponse,
-    > = Method::new("/tidelog.v1.Queues/DescribeQueue");
+    > = client::Method::new("/tidelog.v1.Queues/DescribeQueue");
     /// The method `DescribeQueues`.
-    pub const DESCRIBE_QUEUES: Method<
+    pub const DESCRIBE_QUEUES: client::Method<
         super::DescribeQueuesRequest,
         super::DescribeQueuesResponse,
-    > = Method::new("/tidelog.v1.Queues/DescribeQueues");
+    > = client::Method::new("/tidelog.v1.Queues/DescribeQueues");
     /// The method `ListRecords`.
-    pub const LIST_RECORDS: Method<
+    pub const LIST_RECORDS: client::Method<
         super::ListRecordsRequest,
         super::ListRecordsResponse,
-    > = Method::new("/tidelog.v1.Queues/ListRecords");
+    > = client::Method::new("/tidelog.v1.Queues/ListRecords");
     /// The method `ChangeRecords`.
-    pub const CHANGE_RECORDS: Method<
+    pub const CHANGE_RECORDS: client::Method<
         super::ChangeRecordsRequest,
         super::ChangeRecordsResponse,
-    > = Method::new("/tidelog.v1.Queues/ChangeRecords");
+    > = client::Method::new("/tidelog.v1.Queues/ChangeRecords");
     /// The method `SeekQueue`.
-    pub const SEEK_QUEUE: Method<super::SeekQueueRequest, super::SeekQueueResponse> = Method::new(
-        "/tidelog.v1.Queues/SeekQueue",
-    );
+    pub const SEEK_QUEUE: client::Method<
+        super::SeekQueueRequest,
+        super::SeekQueueResponse,
+    > = client::Method::new("/tidelog.v1.Queues/SeekQueue");
     /// The method `AwaitRecord`.
-    pub const AWAIT_RECORD: Method<
+    pub const AWAIT_RECORD: client::Method<
         super::AwaitRecordRequest,
         super::AwaitRecordResponse,
-    > = Method::new("/tidelog.v1.Queues/AwaitRecord");
+    > = client::Method::new("/tidelog.v1.Queues/AwaitRecord");
     /// The method `ExportQueue`.
-    pub const EXPORT_QUEUE: Method<
+    pub const EXPORT_QUEUE: client::Method<
         super::ExportQueueRequest,
         super::ExportQueueResponse,
-    > = Method::new("/tidelog.v1.Queues/ExportQueue");
+    > = client::Method::new("/tidelog.v1.Queues/ExportQueue");
     /// The method `ImportQueue`.
-    pub const IMPORT_QUEUE: Method<
+    pub const IMPORT_QUEUE: client::Method<
         super::ImportQueueRequest,
         super::ImportQueueResponse,
-    > = Method::new("/tidelog.v1.Queues/ImportQueue");
+    > = client::Method::new("/tidelog.v1.Queues/ImportQueue");
     /// The method `PutSchedule`.
-    pub const PUT_SCHEDULE: Method<
+    pub const PUT_SCHEDULE: client::Method<
         super::PutScheduleRequest,
         super::PutScheduleResponse,
-    > = Method::new("/tidelog.v1.Queues/PutSchedule");
+    > = client::Method::new("/tidelog.v1.Queues/PutSchedule");
     /// The method `DeleteSchedule`.
-    pub const DELETE_SCHEDULE: Method<
+    pub const DELETE_SCHEDULE: client::Method<
         super::DeleteScheduleRequest,
         super::DeleteScheduleResponse,
-    > = Method::new("/tidelog.v1.Queues/DeleteSchedule");
+    > = client::Method::new("/tidelog.v1.Queues/DeleteSchedule");
     /// The method `ListSchedules`.
-    pub const LIST_SCHEDULES: Method<
+    pub const LIST_SCHEDULES: client::Method<
         super::ListSchedulesRequest,
         super::ListSchedulesResponse,
-    > = Method::new("/tidelog.v1.Queues/ListSchedules");
+    > = client::Method::new("/tidelog.v1.Queues/ListSchedules");
     /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
     ///
     /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
@@ -9895,72 +6735,28 @@ pub mod queues_client {
     /// `tidelog-message-id` (for deduplication within a partition) and `tidelog-only-for-queue` (other queues skip the record).
     #[derive(Debug, Clone)]
     pub struct QueuesClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> QueuesClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> QueuesClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> QueuesClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            QueuesClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Delivers records to a member, and receives the settlements.
         ///
@@ -9972,25 +6768,16 @@ pub mod queues_client {
         pub async fn consume(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::ConsumeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ConsumeResponse>>,
+        ) -> Result<
+            tonic::Response<tonic::Streaming<super::ConsumeResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
+            client::streaming(
+                    &mut self.grpc,
+                    "/tidelog.v1.Queues/Consume",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/Consume",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Queues", "Consume"));
-            self.inner.streaming(req, path, codec).await
         }
         /// Creates a queue, or changes the configs of an existing one. Idempotent.
         ///
@@ -10002,26 +6789,8 @@ pub mod queues_client {
         pub async fn put_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::PutQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PutQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/PutQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "PutQueue"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::PutQueueResponse>, tonic::Status> {
+            PUT_QUEUE.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
         ///
@@ -10029,26 +6798,8 @@ pub mod queues_client {
         pub async fn delete_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/DeleteQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "DeleteQueue"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DeleteQueueResponse>, tonic::Status> {
+            DELETE_QUEUE.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists all queues, by name.
         ///
@@ -10056,26 +6807,8 @@ pub mod queues_client {
         pub async fn list_queues(
             &mut self,
             request: impl tonic::IntoRequest<super::ListQueuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListQueuesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/ListQueues",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "ListQueues"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListQueuesResponse>, tonic::Status> {
+            LIST_QUEUES.call(&mut self.grpc, request.into_request()).await
         }
         /// Describes the partitions of a queue that this broker leads.
         ///
@@ -10083,26 +6816,8 @@ pub mod queues_client {
         pub async fn describe_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/DescribeQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "DescribeQueue"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeQueueResponse>, tonic::Status> {
+            DESCRIBE_QUEUE.call(&mut self.grpc, request.into_request()).await
         }
         /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
         ///
@@ -10110,26 +6825,8 @@ pub mod queues_client {
         pub async fn describe_queues(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeQueuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeQueuesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/DescribeQueues",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "DescribeQueues"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeQueuesResponse>, tonic::Status> {
+            DESCRIBE_QUEUES.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
         /// leader; other brokers return NOT_LEADER.
@@ -10139,26 +6836,8 @@ pub mod queues_client {
         pub async fn list_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRecordsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/ListRecords",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "ListRecords"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListRecordsResponse>, tonic::Status> {
+            LIST_RECORDS.call(&mut self.grpc, request.into_request()).await
         }
         /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
         /// Call the partition's leader.
@@ -10167,26 +6846,8 @@ pub mod queues_client {
         pub async fn change_records(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeRecordsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/ChangeRecords",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "ChangeRecords"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ChangeRecordsResponse>, tonic::Status> {
+            CHANGE_RECORDS.call(&mut self.grpc, request.into_request()).await
         }
         /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
         /// locks in the partition are revoked. Call the partition's leader.
@@ -10195,26 +6856,8 @@ pub mod queues_client {
         pub async fn seek_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::SeekQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SeekQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/SeekQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "SeekQueue"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SeekQueueResponse>, tonic::Status> {
+            SEEK_QUEUE.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
         ///
@@ -10222,26 +6865,8 @@ pub mod queues_client {
         pub async fn await_record(
             &mut self,
             request: impl tonic::IntoRequest<super::AwaitRecordRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AwaitRecordResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/AwaitRecord",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "AwaitRecord"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::AwaitRecordResponse>, tonic::Status> {
+            AWAIT_RECORD.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
         ///
@@ -10249,26 +6874,8 @@ pub mod queues_client {
         pub async fn export_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::ExportQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/ExportQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "ExportQueue"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ExportQueueResponse>, tonic::Status> {
+            EXPORT_QUEUE.call(&mut self.grpc, request.into_request()).await
         }
         /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
         /// no later records, which could overtake these. Idempotent. Call the partition's leader.
@@ -10277,26 +6884,8 @@ pub mod queues_client {
         pub async fn import_queue(
             &mut self,
             request: impl tonic::IntoRequest<super::ImportQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/ImportQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "ImportQueue"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ImportQueueResponse>, tonic::Status> {
+            IMPORT_QUEUE.call(&mut self.grpc, request.into_request()).await
         }
         /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
         ///
@@ -10304,26 +6893,8 @@ pub mod queues_client {
         pub async fn put_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::PutScheduleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PutScheduleResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/PutSchedule",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "PutSchedule"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::PutScheduleResponse>, tonic::Status> {
+            PUT_SCHEDULE.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes a schedule. The tasks that it has submitted stay.
         ///
@@ -10331,26 +6902,8 @@ pub mod queues_client {
         pub async fn delete_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteScheduleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteScheduleResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/DeleteSchedule",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "DeleteSchedule"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DeleteScheduleResponse>, tonic::Status> {
+            DELETE_SCHEDULE.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists the schedules of a queue, by name.
         ///
@@ -10358,211 +6911,19 @@ pub mod queues_client {
         pub async fn list_schedules(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSchedulesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSchedulesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Queues/ListSchedules",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Queues", "ListSchedules"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListSchedulesResponse>, tonic::Status> {
+            LIST_SCHEDULES.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Queues`.
 #[cfg(feature = "server")]
 pub mod queues_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with QueuesServer.
-    #[async_trait]
-    pub trait Queues: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Consume method.
-        type ConsumeStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ConsumeResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Delivers records to a member, and receives the settlements.
-        ///
-        /// A member opens one stream to each broker that leads a partition of the queue's topic. The stream serves all
-        /// partitions that the broker leads, now and later. The first request is `open`; the member then grants credit.
-        ///
-        /// Permissions: `read` on the queue and on its topic; to accept in a transaction, `write` on its id.
-        /// Usage: fetch.
-        async fn consume(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::ConsumeRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::ConsumeStream>, tonic::Status>;
-        /// Creates a queue, or changes the configs of an existing one. Idempotent.
-        ///
-        /// Permissions: `alter` on the queue and `read` on its topic; for a new dead-letter topic also `write` on that, and
-        /// `create` if it is missing. To make the queue refuse records, `alter-configs` on the topic. To set `share_group`,
-        /// `alter` on that group. To raise `retention_hold_ms` above 7 days, `alter-configs` on the topic, unless it sets
-        /// `queue_hold_max_ms`. To become the owner, `write` on the dead-letter topic; to name another owner, `alter` on
-        /// `security`. If nothing changes, `describe` on the queue and on its topic.
-        async fn put_queue(
-            &self,
-            request: tonic::Request<super::PutQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PutQueueResponse>,
-            tonic::Status,
-        >;
-        /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
-        ///
-        /// Permissions: `delete` on the queue.
-        async fn delete_queue(
-            &self,
-            request: tonic::Request<super::DeleteQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteQueueResponse>,
-            tonic::Status,
-        >;
-        /// Lists all queues, by name.
-        ///
-        /// Permissions: lists the queues with `describe`, each with the names of its topics.
-        async fn list_queues(
-            &self,
-            request: tonic::Request<super::ListQueuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListQueuesResponse>,
-            tonic::Status,
-        >;
-        /// Describes the partitions of a queue that this broker leads.
-        ///
-        /// Permissions: `describe` on the queue.
-        async fn describe_queue(
-            &self,
-            request: tonic::Request<super::DescribeQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeQueueResponse>,
-            tonic::Status,
-        >;
-        /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
-        ///
-        /// Permissions: describes the queues with `describe`.
-        async fn describe_queues(
-            &self,
-            request: tonic::Request<super::DescribeQueuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeQueuesResponse>,
-            tonic::Status,
-        >;
-        /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
-        /// leader; other brokers return NOT_LEADER.
-        ///
-        /// Permissions: `read` on the queue and on its topic.
-        /// Usage: fetch.
-        async fn list_records(
-            &self,
-            request: tonic::Request<super::ListRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRecordsResponse>,
-            tonic::Status,
-        >;
-        /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
-        /// Call the partition's leader.
-        ///
-        /// Permissions: `read` on the queue and on its topic.
-        async fn change_records(
-            &self,
-            request: tonic::Request<super::ChangeRecordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeRecordsResponse>,
-            tonic::Status,
-        >;
-        /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
-        /// locks in the partition are revoked. Call the partition's leader.
-        ///
-        /// Permissions: `read` on the queue and on its topic.
-        async fn seek_queue(
-            &self,
-            request: tonic::Request<super::SeekQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SeekQueueResponse>,
-            tonic::Status,
-        >;
-        /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
-        ///
-        /// Permissions: `read` on the queue, and `describe` on its topic.
-        async fn await_record(
-            &self,
-            request: tonic::Request<super::AwaitRecordRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AwaitRecordResponse>,
-            tonic::Status,
-        >;
-        /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
-        ///
-        /// Permissions: `describe` on the queue, and `read` on its topic.
-        async fn export_queue(
-            &self,
-            request: tonic::Request<super::ExportQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportQueueResponse>,
-            tonic::Status,
-        >;
-        /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
-        /// no later records, which could overtake these. Idempotent. Call the partition's leader.
-        ///
-        /// Permissions: `read` on the queue and on its topic.
-        async fn import_queue(
-            &self,
-            request: tonic::Request<super::ImportQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ImportQueueResponse>,
-            tonic::Status,
-        >;
-        /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
-        ///
-        /// Permissions: `alter` on the queue, and `write` on its topic.
-        async fn put_schedule(
-            &self,
-            request: tonic::Request<super::PutScheduleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PutScheduleResponse>,
-            tonic::Status,
-        >;
-        /// Deletes a schedule. The tasks that it has submitted stay.
-        ///
-        /// Permissions: `alter` on the queue.
-        async fn delete_schedule(
-            &self,
-            request: tonic::Request<super::DeleteScheduleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteScheduleResponse>,
-            tonic::Status,
-        >;
-        /// Lists the schedules of a queue, by name.
-        ///
-        /// Permissions: `describe` on the queue; to see the tasks, `read` on its topic.
-        async fn list_schedules(
-            &self,
-            request: tonic::Request<super::ListSchedulesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSchedulesResponse>,
-            tonic::Status,
-        >;
-    }
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.v1.Queues";
     /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
     ///
     /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
@@ -10571,792 +6932,324 @@ pub mod queues_server {
     /// Producers control the delivery with record headers, whose values are text: `tidelog-deliver-at` and
     /// `tidelog-expires-at` (milliseconds since the Unix epoch), `tidelog-priority` (0 to 9, highest first),
     /// `tidelog-message-id` (for deduplication within a partition) and `tidelog-only-for-queue` (other queues skip the record).
+    pub trait Queues: Send + Sync + 'static {
+        /// The responses of `Consume`.
+        type ConsumeStream: server::Stream<
+                Item = Result<super::ConsumeResponse, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Delivers records to a member, and receives the settlements.
+        ///
+        /// A member opens one stream to each broker that leads a partition of the queue's topic. The stream serves all
+        /// partitions that the broker leads, now and later. The first request is `open`; the member then grants credit.
+        ///
+        /// Permissions: `read` on the queue and on its topic; to accept in a transaction, `write` on its id.
+        /// Usage: fetch.
+        fn consume(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ConsumeRequest>>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::ConsumeStream>, tonic::Status>,
+        > + Send;
+        /// Creates a queue, or changes the configs of an existing one. Idempotent.
+        ///
+        /// Permissions: `alter` on the queue and `read` on its topic; for a new dead-letter topic also `write` on that, and
+        /// `create` if it is missing. To make the queue refuse records, `alter-configs` on the topic. To set `share_group`,
+        /// `alter` on that group. To raise `retention_hold_ms` above 7 days, `alter-configs` on the topic, unless it sets
+        /// `queue_hold_max_ms`. To become the owner, `write` on the dead-letter topic; to name another owner, `alter` on
+        /// `security`. If nothing changes, `describe` on the queue and on its topic.
+        fn put_queue(
+            &self,
+            request: tonic::Request<super::PutQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PutQueueResponse>, tonic::Status>,
+        > + Send;
+        /// Deletes a queue with its delivery state, and the queue of its dead letters. Its topic and its dead-letter topic stay.
+        ///
+        /// Permissions: `delete` on the queue.
+        fn delete_queue(
+            &self,
+            request: tonic::Request<super::DeleteQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DeleteQueueResponse>, tonic::Status>,
+        > + Send;
+        /// Lists all queues, by name.
+        ///
+        /// Permissions: lists the queues with `describe`, each with the names of its topics.
+        fn list_queues(
+            &self,
+            request: tonic::Request<super::ListQueuesRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListQueuesResponse>, tonic::Status>,
+        > + Send;
+        /// Describes the partitions of a queue that this broker leads.
+        ///
+        /// Permissions: `describe` on the queue.
+        fn describe_queue(
+            &self,
+            request: tonic::Request<super::DescribeQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::DescribeQueueResponse>, tonic::Status>,
+        > + Send;
+        /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
+        ///
+        /// Permissions: describes the queues with `describe`.
+        fn describe_queues(
+            &self,
+            request: tonic::Request<super::DescribeQueuesRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeQueuesResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Lists one page of a partition's records with their delivery state, without acquiring them. Call the partition's
+        /// leader; other brokers return NOT_LEADER.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
+        /// Usage: fetch.
+        fn list_records(
+            &self,
+            request: tonic::Request<super::ListRecordsRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListRecordsResponse>, tonic::Status>,
+        > + Send;
+        /// Resets, settles, cancels or dead-letters records without a lock. Returns after a majority has synced the change.
+        /// Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
+        fn change_records(
+            &self,
+            request: tonic::Request<super::ChangeRecordsRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ChangeRecordsResponse>, tonic::Status>,
+        > + Send;
+        /// Moves a queue to an offset of a partition: earlier records are settled, all others are delivered as new ones. All
+        /// locks in the partition are revoked. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
+        fn seek_queue(
+            &self,
+            request: tonic::Request<super::SeekQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SeekQueueResponse>, tonic::Status>,
+        > + Send;
+        /// Returns the status and the result of a record. Can wait until its state is final. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue, and `describe` on its topic.
+        fn await_record(
+            &self,
+            request: tonic::Request<super::AwaitRecordRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::AwaitRecordResponse>, tonic::Status>,
+        > + Send;
+        /// Returns one page of a partition's delivery state, for a backup. Call the partition's leader.
+        ///
+        /// Permissions: `describe` on the queue, and `read` on its topic.
+        fn export_queue(
+            &self,
+            request: tonic::Request<super::ExportQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ExportQueueResponse>, tonic::Status>,
+        > + Send;
+        /// Adds exported state to a queue that starts at its `read_offset`. While the queue has `paused=restoring`, it reads
+        /// no later records, which could overtake these. Idempotent. Call the partition's leader.
+        ///
+        /// Permissions: `read` on the queue and on its topic.
+        fn import_queue(
+            &self,
+            request: tonic::Request<super::ImportQueueRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ImportQueueResponse>, tonic::Status>,
+        > + Send;
+        /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
+        ///
+        /// Permissions: `alter` on the queue, and `write` on its topic.
+        fn put_schedule(
+            &self,
+            request: tonic::Request<super::PutScheduleRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::PutScheduleResponse>, tonic::Status>,
+        > + Send;
+        /// Deletes a schedule. The tasks that it has submitted stay.
+        ///
+        /// Permissions: `alter` on the queue.
+        fn delete_schedule(
+            &self,
+            request: tonic::Request<super::DeleteScheduleRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DeleteScheduleResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Lists the schedules of a queue, by name.
+        ///
+        /// Permissions: `describe` on the queue; to see the tasks, `read` on its topic.
+        fn list_schedules(
+            &self,
+            request: tonic::Request<super::ListSchedulesRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListSchedulesResponse>, tonic::Status>,
+        > + Send;
+    }
+    /// Passes each call to its handler in [`Queues`].
     #[derive(Debug)]
     pub struct QueuesServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> QueuesServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for QueuesServer<T>
-    where
-        T: Queues,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.v1.Queues/Consume" => {
-                    #[allow(non_camel_case_types)]
-                    struct ConsumeSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::StreamingService<super::ConsumeRequest>
-                    for ConsumeSvc<T> {
-                        type Response = super::ConsumeResponse;
-                        type ResponseStream = T::ConsumeStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::ConsumeRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::consume(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ConsumeSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/PutQueue" => {
-                    #[allow(non_camel_case_types)]
-                    struct PutQueueSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::PutQueueRequest>
-                    for PutQueueSvc<T> {
-                        type Response = super::PutQueueResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PutQueueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::put_queue(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PutQueueSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/DeleteQueue" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteQueueSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::DeleteQueueRequest>
-                    for DeleteQueueSvc<T> {
-                        type Response = super::DeleteQueueResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteQueueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::delete_queue(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteQueueSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/ListQueues" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListQueuesSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::ListQueuesRequest>
-                    for ListQueuesSvc<T> {
-                        type Response = super::ListQueuesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListQueuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::list_queues(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListQueuesSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/DescribeQueue" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeQueueSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::DescribeQueueRequest>
-                    for DescribeQueueSvc<T> {
-                        type Response = super::DescribeQueueResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeQueueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::describe_queue(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeQueueSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/DescribeQueues" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeQueuesSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::DescribeQueuesRequest>
-                    for DescribeQueuesSvc<T> {
-                        type Response = super::DescribeQueuesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeQueuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::describe_queues(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeQueuesSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/ListRecords" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListRecordsSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::ListRecordsRequest>
-                    for ListRecordsSvc<T> {
-                        type Response = super::ListRecordsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRecordsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::list_records(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListRecordsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/ChangeRecords" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangeRecordsSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::ChangeRecordsRequest>
-                    for ChangeRecordsSvc<T> {
-                        type Response = super::ChangeRecordsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangeRecordsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::change_records(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangeRecordsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/SeekQueue" => {
-                    #[allow(non_camel_case_types)]
-                    struct SeekQueueSvc<T: Queues>(pub Arc<T>);
-                    impl<T: Queues> tonic::server::UnaryService<super::SeekQueueRequest>
-                    for SeekQueueSvc<T> {
-                        type Response = super::SeekQueueResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SeekQueueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::seek_queue(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SeekQueueSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/AwaitRecord" => {
-                    #[allow(non_camel_case_types)]
-                    struct AwaitRecordSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::AwaitRecordRequest>
-                    for AwaitRecordSvc<T> {
-                        type Response = super::AwaitRecordResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AwaitRecordRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::await_record(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AwaitRecordSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/ExportQueue" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportQueueSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::ExportQueueRequest>
-                    for ExportQueueSvc<T> {
-                        type Response = super::ExportQueueResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportQueueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::export_queue(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportQueueSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/ImportQueue" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportQueueSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::ImportQueueRequest>
-                    for ImportQueueSvc<T> {
-                        type Response = super::ImportQueueResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportQueueRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::import_queue(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportQueueSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/PutSchedule" => {
-                    #[allow(non_camel_case_types)]
-                    struct PutScheduleSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::PutScheduleRequest>
-                    for PutScheduleSvc<T> {
-                        type Response = super::PutScheduleResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PutScheduleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::put_schedule(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PutScheduleSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/DeleteSchedule" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteScheduleSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::DeleteScheduleRequest>
-                    for DeleteScheduleSvc<T> {
-                        type Response = super::DeleteScheduleResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteScheduleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::delete_schedule(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteScheduleSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Queues/ListSchedules" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSchedulesSvc<T: Queues>(pub Arc<T>);
-                    impl<
-                        T: Queues,
-                    > tonic::server::UnaryService<super::ListSchedulesRequest>
-                    for ListSchedulesSvc<T> {
-                        type Response = super::ListSchedulesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListSchedulesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queues>::list_schedules(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSchedulesSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for QueuesServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.v1.Queues";
     impl<T> tonic::server::NamedService for QueuesServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Queues> tonic::codegen::Service<server::HttpRequest> for QueuesServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.v1.Queues/Consume" => {
+                    server::streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.consume(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/PutQueue" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.put_queue(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/DeleteQueue" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_queue(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/ListQueues" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_queues(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/DescribeQueue" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_queue(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/DescribeQueues" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_queues(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/ListRecords" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_records(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/ChangeRecords" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.change_records(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/SeekQueue" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.seek_queue(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/AwaitRecord" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.await_record(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/ExportQueue" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.export_queue(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/ImportQueue" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.import_queue(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/PutSchedule" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.put_schedule(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/DeleteSchedule" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_schedule(request).await },
+                    )
+                }
+                "/tidelog.v1.Queues/ListSchedules" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_schedules(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// Confirms a change.
@@ -11817,93 +7710,95 @@ impl AccessMode {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Security`.
 #[cfg(feature = "client")]
 pub mod security_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `DescribeCaller`.
-    pub const DESCRIBE_CALLER: Method<
+    pub const DESCRIBE_CALLER: client::Method<
         super::DescribeCallerRequest,
         super::DescribeCallerResponse,
-    > = Method::new("/tidelog.v1.Security/DescribeCaller");
+    > = client::Method::new("/tidelog.v1.Security/DescribeCaller");
     /// The method `CreateUser`.
-    pub const CREATE_USER: Method<super::CreateUserRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/CreateUser",
-    );
+    pub const CREATE_USER: client::Method<
+        super::CreateUserRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/CreateUser");
     /// The method `AlterUser`.
-    pub const ALTER_USER: Method<super::AlterUserRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/AlterUser",
-    );
+    pub const ALTER_USER: client::Method<
+        super::AlterUserRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/AlterUser");
     /// The method `DeleteUser`.
-    pub const DELETE_USER: Method<super::DeleteUserRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/DeleteUser",
-    );
+    pub const DELETE_USER: client::Method<
+        super::DeleteUserRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/DeleteUser");
     /// The method `ListUsers`.
-    pub const LIST_USERS: Method<super::ListUsersRequest, super::ListUsersResponse> = Method::new(
-        "/tidelog.v1.Security/ListUsers",
-    );
+    pub const LIST_USERS: client::Method<
+        super::ListUsersRequest,
+        super::ListUsersResponse,
+    > = client::Method::new("/tidelog.v1.Security/ListUsers");
     /// The method `CreateRole`.
-    pub const CREATE_ROLE: Method<super::CreateRoleRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/CreateRole",
-    );
+    pub const CREATE_ROLE: client::Method<
+        super::CreateRoleRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/CreateRole");
     /// The method `DeleteRole`.
-    pub const DELETE_ROLE: Method<super::DeleteRoleRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/DeleteRole",
-    );
+    pub const DELETE_ROLE: client::Method<
+        super::DeleteRoleRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/DeleteRole");
     /// The method `ListRoles`.
-    pub const LIST_ROLES: Method<super::ListRolesRequest, super::ListRolesResponse> = Method::new(
-        "/tidelog.v1.Security/ListRoles",
-    );
+    pub const LIST_ROLES: client::Method<
+        super::ListRolesRequest,
+        super::ListRolesResponse,
+    > = client::Method::new("/tidelog.v1.Security/ListRoles");
     /// The method `ChangeRules`.
-    pub const CHANGE_RULES: Method<super::ChangeRulesRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/ChangeRules",
-    );
+    pub const CHANGE_RULES: client::Method<
+        super::ChangeRulesRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/ChangeRules");
     /// The method `CheckAccess`.
-    pub const CHECK_ACCESS: Method<
+    pub const CHECK_ACCESS: client::Method<
         super::CheckAccessRequest,
         super::CheckAccessResponse,
-    > = Method::new("/tidelog.v1.Security/CheckAccess");
+    > = client::Method::new("/tidelog.v1.Security/CheckAccess");
     /// The method `CreateToken`.
-    pub const CREATE_TOKEN: Method<
+    pub const CREATE_TOKEN: client::Method<
         super::CreateTokenRequest,
         super::CreateTokenResponse,
-    > = Method::new("/tidelog.v1.Security/CreateToken");
+    > = client::Method::new("/tidelog.v1.Security/CreateToken");
     /// The method `DeleteToken`.
-    pub const DELETE_TOKEN: Method<super::DeleteTokenRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/DeleteToken",
-    );
+    pub const DELETE_TOKEN: client::Method<
+        super::DeleteTokenRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/DeleteToken");
     /// The method `ListTokens`.
-    pub const LIST_TOKENS: Method<super::ListTokensRequest, super::ListTokensResponse> = Method::new(
-        "/tidelog.v1.Security/ListTokens",
-    );
+    pub const LIST_TOKENS: client::Method<
+        super::ListTokensRequest,
+        super::ListTokensResponse,
+    > = client::Method::new("/tidelog.v1.Security/ListTokens");
     /// The method `CreateJoinToken`.
-    pub const CREATE_JOIN_TOKEN: Method<
+    pub const CREATE_JOIN_TOKEN: client::Method<
         super::CreateJoinTokenRequest,
         super::CreateJoinTokenResponse,
-    > = Method::new("/tidelog.v1.Security/CreateJoinToken");
+    > = client::Method::new("/tidelog.v1.Security/CreateJoinToken");
     /// The method `SetAccess`.
-    pub const SET_ACCESS: Method<super::SetAccessRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/SetAccess",
-    );
+    pub const SET_ACCESS: client::Method<
+        super::SetAccessRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/SetAccess");
     /// The method `DescribeAccess`.
-    pub const DESCRIBE_ACCESS: Method<
+    pub const DESCRIBE_ACCESS: client::Method<
         super::DescribeAccessRequest,
         super::DescribeAccessResponse,
-    > = Method::new("/tidelog.v1.Security/DescribeAccess");
+    > = client::Method::new("/tidelog.v1.Security/DescribeAccess");
     /// The method `SetQuota`.
-    pub const SET_QUOTA: Method<super::SetQuotaRequest, super::SecurityChanged> = Method::new(
-        "/tidelog.v1.Security/SetQuota",
-    );
+    pub const SET_QUOTA: client::Method<
+        super::SetQuotaRequest,
+        super::SecurityChanged,
+    > = client::Method::new("/tidelog.v1.Security/SetQuota");
     /// Security: logins, users, roles, rules, tokens and quotas. Changes need cluster version 2.
     ///
     /// A caller authenticates with the header `authorization: Bearer TOKEN` on each call, or with a client certificate. The
@@ -11913,72 +7808,28 @@ pub mod security_client {
     /// All errors of this service end the call with a status. A change returns once all online brokers have applied it.
     #[derive(Debug, Clone)]
     pub struct SecurityClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> SecurityClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> SecurityClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> SecurityClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            SecurityClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
         ///
@@ -11988,25 +7839,16 @@ pub mod security_client {
         pub async fn login(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::LoginRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::LoginResponse>>,
+        ) -> Result<
+            tonic::Response<tonic::Streaming<super::LoginResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
+            client::streaming(
+                    &mut self.grpc,
+                    "/tidelog.v1.Security/Login",
+                    request.into_streaming_request(),
+                )
                 .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/Login",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("tidelog.v1.Security", "Login"));
-            self.inner.streaming(req, path, codec).await
         }
         /// Describes the caller.
         ///
@@ -12015,26 +7857,8 @@ pub mod security_client {
         pub async fn describe_caller(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeCallerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeCallerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/DescribeCaller",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "DescribeCaller"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeCallerResponse>, tonic::Status> {
+            DESCRIBE_CALLER.call(&mut self.grpc, request.into_request()).await
         }
         /// Creates a user.
         ///
@@ -12042,26 +7866,8 @@ pub mod security_client {
         pub async fn create_user(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateUserRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/CreateUser",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateUser"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            CREATE_USER.call(&mut self.grpc, request.into_request()).await
         }
         /// Changes a user. Users may change their own password within five minutes after a login.
         ///
@@ -12069,26 +7875,8 @@ pub mod security_client {
         pub async fn alter_user(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterUserRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/AlterUser",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "AlterUser"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            ALTER_USER.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes a user with its rules and tokens.
         ///
@@ -12096,26 +7884,8 @@ pub mod security_client {
         pub async fn delete_user(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteUserRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/DeleteUser",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteUser"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            DELETE_USER.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists the users.
         ///
@@ -12123,26 +7893,8 @@ pub mod security_client {
         pub async fn list_users(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListUsersResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/ListUsers",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "ListUsers"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListUsersResponse>, tonic::Status> {
+            LIST_USERS.call(&mut self.grpc, request.into_request()).await
         }
         /// Creates a role.
         ///
@@ -12150,26 +7902,8 @@ pub mod security_client {
         pub async fn create_role(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateRoleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/CreateRole",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateRole"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            CREATE_ROLE.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes a role with its rules, and takes it from all users.
         ///
@@ -12177,26 +7911,8 @@ pub mod security_client {
         pub async fn delete_role(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteRoleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/DeleteRole",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteRole"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            DELETE_ROLE.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists the roles, including those that are built in.
         ///
@@ -12204,26 +7920,8 @@ pub mod security_client {
         pub async fn list_roles(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRolesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRolesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/ListRoles",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "ListRoles"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListRolesResponse>, tonic::Status> {
+            LIST_ROLES.call(&mut self.grpc, request.into_request()).await
         }
         /// Adds and removes rules of a user or role, atomically. Idempotent.
         ///
@@ -12231,26 +7929,8 @@ pub mod security_client {
         pub async fn change_rules(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRulesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/ChangeRules",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "ChangeRules"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            CHANGE_RULES.call(&mut self.grpc, request.into_request()).await
         }
         /// Evaluates the rules for a user, whatever the access mode.
         ///
@@ -12258,26 +7938,8 @@ pub mod security_client {
         pub async fn check_access(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckAccessRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckAccessResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/CheckAccess",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "CheckAccess"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::CheckAccessResponse>, tonic::Status> {
+            CHECK_ACCESS.call(&mut self.grpc, request.into_request()).await
         }
         /// Creates an API token. Users may create their own after a login with a password.
         ///
@@ -12285,26 +7947,8 @@ pub mod security_client {
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/CreateToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateToken"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::CreateTokenResponse>, tonic::Status> {
+            CREATE_TOKEN.call(&mut self.grpc, request.into_request()).await
         }
         /// Revokes an API token. Users may revoke their own.
         ///
@@ -12312,26 +7956,8 @@ pub mod security_client {
         pub async fn delete_token(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/DeleteToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "DeleteToken"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            DELETE_TOKEN.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
         ///
@@ -12339,26 +7965,8 @@ pub mod security_client {
         pub async fn list_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTokensResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/ListTokens",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "ListTokens"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListTokensResponse>, tonic::Status> {
+            LIST_TOKENS.call(&mut self.grpc, request.into_request()).await
         }
         /// Creates a token with which one new broker gets the cluster secret.
         ///
@@ -12366,26 +7974,8 @@ pub mod security_client {
         pub async fn create_join_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateJoinTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateJoinTokenResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/CreateJoinToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "CreateJoinToken"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::CreateJoinTokenResponse>, tonic::Status> {
+            CREATE_JOIN_TOKEN.call(&mut self.grpc, request.into_request()).await
         }
         /// Sets which callers the cluster serves.
         ///
@@ -12393,26 +7983,8 @@ pub mod security_client {
         pub async fn set_access(
             &mut self,
             request: impl tonic::IntoRequest<super::SetAccessRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/SetAccess",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "SetAccess"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            SET_ACCESS.call(&mut self.grpc, request.into_request()).await
         }
         /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
         ///
@@ -12420,26 +7992,8 @@ pub mod security_client {
         pub async fn describe_access(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeAccessRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeAccessResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/DescribeAccess",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "DescribeAccess"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::DescribeAccessResponse>, tonic::Status> {
+            DESCRIBE_ACCESS.call(&mut self.grpc, request.into_request()).await
         }
         /// Sets the quota of a user, or the default quota.
         ///
@@ -12448,205 +8002,19 @@ pub mod security_client {
         pub async fn set_quota(
             &mut self,
             request: impl tonic::IntoRequest<super::SetQuotaRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SecurityChanged>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Security/SetQuota",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Security", "SetQuota"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SecurityChanged>, tonic::Status> {
+            SET_QUOTA.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Security`.
 #[cfg(feature = "server")]
 pub mod security_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with SecurityServer.
-    #[async_trait]
-    pub trait Security: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Login method.
-        type LoginStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::LoginResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
-        ///
-        /// Permissions: nothing.
-        /// Callers: everyone.
-        /// Usage: essential.
-        async fn login(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::LoginRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::LoginStream>, tonic::Status>;
-        /// Describes the caller.
-        ///
-        /// Permissions: a login.
-        /// Usage: essential.
-        async fn describe_caller(
-            &self,
-            request: tonic::Request<super::DescribeCallerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeCallerResponse>,
-            tonic::Status,
-        >;
-        /// Creates a user.
-        ///
-        /// Permissions: `alter` on `security`.
-        async fn create_user(
-            &self,
-            request: tonic::Request<super::CreateUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-        /// Changes a user. Users may change their own password within five minutes after a login.
-        ///
-        /// Permissions: `alter` on `security`; for the own password, a login in the last five minutes.
-        async fn alter_user(
-            &self,
-            request: tonic::Request<super::AlterUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-        /// Deletes a user with its rules and tokens.
-        ///
-        /// Permissions: `alter` on `security`.
-        async fn delete_user(
-            &self,
-            request: tonic::Request<super::DeleteUserRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-        /// Lists the users.
-        ///
-        /// Permissions: `describe` on `security`.
-        async fn list_users(
-            &self,
-            request: tonic::Request<super::ListUsersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListUsersResponse>,
-            tonic::Status,
-        >;
-        /// Creates a role.
-        ///
-        /// Permissions: `alter` on `security`.
-        async fn create_role(
-            &self,
-            request: tonic::Request<super::CreateRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-        /// Deletes a role with its rules, and takes it from all users.
-        ///
-        /// Permissions: `alter` on `security`.
-        async fn delete_role(
-            &self,
-            request: tonic::Request<super::DeleteRoleRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-        /// Lists the roles, including those that are built in.
-        ///
-        /// Permissions: `describe` on `security`.
-        async fn list_roles(
-            &self,
-            request: tonic::Request<super::ListRolesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRolesResponse>,
-            tonic::Status,
-        >;
-        /// Adds and removes rules of a user or role, atomically. Idempotent.
-        ///
-        /// Permissions: `alter` on `security`.
-        async fn change_rules(
-            &self,
-            request: tonic::Request<super::ChangeRulesRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-        /// Evaluates the rules for a user, whatever the access mode.
-        ///
-        /// Permissions: `describe` on `security`.
-        async fn check_access(
-            &self,
-            request: tonic::Request<super::CheckAccessRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CheckAccessResponse>,
-            tonic::Status,
-        >;
-        /// Creates an API token. Users may create their own after a login with a password.
-        ///
-        /// Permissions: `alter` on `security`; for an own token, a login by password.
-        async fn create_token(
-            &self,
-            request: tonic::Request<super::CreateTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateTokenResponse>,
-            tonic::Status,
-        >;
-        /// Revokes an API token. Users may revoke their own.
-        ///
-        /// Permissions: `alter` on `security`; for an own token, a login by password.
-        async fn delete_token(
-            &self,
-            request: tonic::Request<super::DeleteTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-        /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
-        ///
-        /// Permissions: `describe` on `security`; otherwise lists the own tokens.
-        async fn list_tokens(
-            &self,
-            request: tonic::Request<super::ListTokensRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTokensResponse>,
-            tonic::Status,
-        >;
-        /// Creates a token with which one new broker gets the cluster secret.
-        ///
-        /// Permissions: `alter` on `security`, even in an open cluster.
-        async fn create_join_token(
-            &self,
-            request: tonic::Request<super::CreateJoinTokenRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateJoinTokenResponse>,
-            tonic::Status,
-        >;
-        /// Sets which callers the cluster serves.
-        ///
-        /// Permissions: `alter` on `security`.
-        async fn set_access(
-            &self,
-            request: tonic::Request<super::SetAccessRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-        /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
-        ///
-        /// Permissions: `describe` on `cluster`.
-        async fn describe_access(
-            &self,
-            request: tonic::Request<super::DescribeAccessRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeAccessResponse>,
-            tonic::Status,
-        >;
-        /// Sets the quota of a user, or the default quota.
-        ///
-        /// Permissions: `alter-configs` on `cluster`.
-        /// Usage: essential.
-        async fn set_quota(
-            &self,
-            request: tonic::Request<super::SetQuotaRequest>,
-        ) -> std::result::Result<tonic::Response<super::SecurityChanged>, tonic::Status>;
-    }
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.v1.Security";
     /// Security: logins, users, roles, rules, tokens and quotas. Changes need cluster version 2.
     ///
     /// A caller authenticates with the header `authorization: Bearer TOKEN` on each call, or with a client certificate. The
@@ -12654,931 +8022,367 @@ pub mod security_server {
     /// UNAUTHENTICATED. When the credentials of an open stream expire or are revoked, it ends with SESSION_ENDED.
     ///
     /// All errors of this service end the call with a status. A change returns once all online brokers have applied it.
+    pub trait Security: Send + Sync + 'static {
+        /// The responses of `Login`.
+        type LoginStream: server::Stream<
+                Item = Result<super::LoginResponse, tonic::Status>,
+            >
+            + Send
+            + 'static;
+        /// Logs in with a password, by SCRAM (RFC 5802): two requests, two responses. Needs no other credentials.
+        ///
+        /// Permissions: nothing.
+        /// Callers: everyone.
+        /// Usage: essential.
+        fn login(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::LoginRequest>>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<Self::LoginStream>, tonic::Status>,
+        > + Send;
+        /// Describes the caller.
+        ///
+        /// Permissions: a login.
+        /// Usage: essential.
+        fn describe_caller(
+            &self,
+            request: tonic::Request<super::DescribeCallerRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeCallerResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Creates a user.
+        ///
+        /// Permissions: `alter` on `security`.
+        fn create_user(
+            &self,
+            request: tonic::Request<super::CreateUserRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+        /// Changes a user. Users may change their own password within five minutes after a login.
+        ///
+        /// Permissions: `alter` on `security`; for the own password, a login in the last five minutes.
+        fn alter_user(
+            &self,
+            request: tonic::Request<super::AlterUserRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+        /// Deletes a user with its rules and tokens.
+        ///
+        /// Permissions: `alter` on `security`.
+        fn delete_user(
+            &self,
+            request: tonic::Request<super::DeleteUserRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+        /// Lists the users.
+        ///
+        /// Permissions: `describe` on `security`.
+        fn list_users(
+            &self,
+            request: tonic::Request<super::ListUsersRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListUsersResponse>, tonic::Status>,
+        > + Send;
+        /// Creates a role.
+        ///
+        /// Permissions: `alter` on `security`.
+        fn create_role(
+            &self,
+            request: tonic::Request<super::CreateRoleRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+        /// Deletes a role with its rules, and takes it from all users.
+        ///
+        /// Permissions: `alter` on `security`.
+        fn delete_role(
+            &self,
+            request: tonic::Request<super::DeleteRoleRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+        /// Lists the roles, including those that are built in.
+        ///
+        /// Permissions: `describe` on `security`.
+        fn list_roles(
+            &self,
+            request: tonic::Request<super::ListRolesRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListRolesResponse>, tonic::Status>,
+        > + Send;
+        /// Adds and removes rules of a user or role, atomically. Idempotent.
+        ///
+        /// Permissions: `alter` on `security`.
+        fn change_rules(
+            &self,
+            request: tonic::Request<super::ChangeRulesRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+        /// Evaluates the rules for a user, whatever the access mode.
+        ///
+        /// Permissions: `describe` on `security`.
+        fn check_access(
+            &self,
+            request: tonic::Request<super::CheckAccessRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CheckAccessResponse>, tonic::Status>,
+        > + Send;
+        /// Creates an API token. Users may create their own after a login with a password.
+        ///
+        /// Permissions: `alter` on `security`; for an own token, a login by password.
+        fn create_token(
+            &self,
+            request: tonic::Request<super::CreateTokenRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::CreateTokenResponse>, tonic::Status>,
+        > + Send;
+        /// Revokes an API token. Users may revoke their own.
+        ///
+        /// Permissions: `alter` on `security`; for an own token, a login by password.
+        fn delete_token(
+            &self,
+            request: tonic::Request<super::DeleteTokenRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+        /// Lists API tokens: all of them, or the caller's own if it may not describe `security`.
+        ///
+        /// Permissions: `describe` on `security`; otherwise lists the own tokens.
+        fn list_tokens(
+            &self,
+            request: tonic::Request<super::ListTokensRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::ListTokensResponse>, tonic::Status>,
+        > + Send;
+        /// Creates a token with which one new broker gets the cluster secret.
+        ///
+        /// Permissions: `alter` on `security`, even in an open cluster.
+        fn create_join_token(
+            &self,
+            request: tonic::Request<super::CreateJoinTokenRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::CreateJoinTokenResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Sets which callers the cluster serves.
+        ///
+        /// Permissions: `alter` on `security`.
+        fn set_access(
+            &self,
+            request: tonic::Request<super::SetAccessRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+        /// Describes which callers the cluster serves, and the callers of this broker that a required login would refuse.
+        ///
+        /// Permissions: `describe` on `cluster`.
+        fn describe_access(
+            &self,
+            request: tonic::Request<super::DescribeAccessRequest>,
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DescribeAccessResponse>,
+                tonic::Status,
+            >,
+        > + Send;
+        /// Sets the quota of a user, or the default quota.
+        ///
+        /// Permissions: `alter-configs` on `cluster`.
+        /// Usage: essential.
+        fn set_quota(
+            &self,
+            request: tonic::Request<super::SetQuotaRequest>,
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SecurityChanged>, tonic::Status>,
+        > + Send;
+    }
+    /// Passes each call to its handler in [`Security`].
     #[derive(Debug)]
     pub struct SecurityServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> SecurityServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for SecurityServer<T>
-    where
-        T: Security,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.v1.Security/Login" => {
-                    #[allow(non_camel_case_types)]
-                    struct LoginSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::StreamingService<super::LoginRequest>
-                    for LoginSvc<T> {
-                        type Response = super::LoginResponse;
-                        type ResponseStream = T::LoginStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::LoginRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::login(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LoginSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/DescribeCaller" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeCallerSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::DescribeCallerRequest>
-                    for DescribeCallerSvc<T> {
-                        type Response = super::DescribeCallerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeCallerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::describe_caller(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeCallerSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/CreateUser" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateUserSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::CreateUserRequest>
-                    for CreateUserSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateUserRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::create_user(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateUserSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/AlterUser" => {
-                    #[allow(non_camel_case_types)]
-                    struct AlterUserSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::AlterUserRequest>
-                    for AlterUserSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AlterUserRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::alter_user(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AlterUserSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/DeleteUser" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteUserSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::DeleteUserRequest>
-                    for DeleteUserSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteUserRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::delete_user(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteUserSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/ListUsers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListUsersSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::ListUsersRequest>
-                    for ListUsersSvc<T> {
-                        type Response = super::ListUsersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListUsersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::list_users(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListUsersSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/CreateRole" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateRoleSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::CreateRoleRequest>
-                    for CreateRoleSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateRoleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::create_role(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateRoleSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/DeleteRole" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteRoleSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::DeleteRoleRequest>
-                    for DeleteRoleSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteRoleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::delete_role(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteRoleSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/ListRoles" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListRolesSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::ListRolesRequest>
-                    for ListRolesSvc<T> {
-                        type Response = super::ListRolesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRolesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::list_roles(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListRolesSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/ChangeRules" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangeRulesSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::ChangeRulesRequest>
-                    for ChangeRulesSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangeRulesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::change_rules(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangeRulesSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/CheckAccess" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckAccessSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::CheckAccessRequest>
-                    for CheckAccessSvc<T> {
-                        type Response = super::CheckAccessResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckAccessRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::check_access(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckAccessSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/CreateToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateTokenSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::CreateTokenRequest>
-                    for CreateTokenSvc<T> {
-                        type Response = super::CreateTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::create_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateTokenSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/DeleteToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteTokenSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::DeleteTokenRequest>
-                    for DeleteTokenSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::delete_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteTokenSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/ListTokens" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTokensSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::ListTokensRequest>
-                    for ListTokensSvc<T> {
-                        type Response = super::ListTokensResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTokensRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::list_tokens(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTokensSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/CreateJoinToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateJoinTokenSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::CreateJoinTokenRequest>
-                    for CreateJoinTokenSvc<T> {
-                        type Response = super::CreateJoinTokenResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateJoinTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::create_join_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateJoinTokenSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/SetAccess" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetAccessSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::SetAccessRequest>
-                    for SetAccessSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetAccessRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::set_access(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetAccessSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/DescribeAccess" => {
-                    #[allow(non_camel_case_types)]
-                    struct DescribeAccessSvc<T: Security>(pub Arc<T>);
-                    impl<
-                        T: Security,
-                    > tonic::server::UnaryService<super::DescribeAccessRequest>
-                    for DescribeAccessSvc<T> {
-                        type Response = super::DescribeAccessResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DescribeAccessRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::describe_access(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DescribeAccessSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Security/SetQuota" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetQuotaSvc<T: Security>(pub Arc<T>);
-                    impl<T: Security> tonic::server::UnaryService<super::SetQuotaRequest>
-                    for SetQuotaSvc<T> {
-                        type Response = super::SecurityChanged;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetQuotaRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Security>::set_quota(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetQuotaSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for SecurityServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.v1.Security";
     impl<T> tonic::server::NamedService for SecurityServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Security> tonic::codegen::Service<server::HttpRequest>
+    for SecurityServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.v1.Security/Login" => {
+                    server::streaming(
+                        request,
+                        self.limits,
+                        |request| async move { service.login(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/DescribeCaller" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_caller(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/CreateUser" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.create_user(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/AlterUser" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.alter_user(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/DeleteUser" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_user(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/ListUsers" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_users(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/CreateRole" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.create_role(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/DeleteRole" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_role(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/ListRoles" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_roles(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/ChangeRules" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.change_rules(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/CheckAccess" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.check_access(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/CreateToken" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.create_token(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/DeleteToken" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.delete_token(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/ListTokens" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_tokens(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/CreateJoinToken" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.create_join_token(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/SetAccess" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.set_access(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/DescribeAccess" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.describe_access(request).await },
+                    )
+                }
+                "/tidelog.v1.Security/SetQuota" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.set_quota(request).await },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }
 /// Requests a transactional id.
@@ -13831,60 +8635,50 @@ impl TransactionState {
         }
     }
 }
-/// Generated client implementations.
+/// The client of `Transactions`.
 #[cfg(feature = "client")]
 pub mod transactions_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    use crate::api::grpc::Method;
+    use crate::api::grpc::client;
     /// The method `InitTransactions`.
-    pub const INIT_TRANSACTIONS: Method<
+    pub const INIT_TRANSACTIONS: client::Method<
         super::InitTransactionsRequest,
         super::InitTransactionsResponse,
-    > = Method::new("/tidelog.v1.Transactions/InitTransactions");
+    > = client::Method::new("/tidelog.v1.Transactions/InitTransactions");
     /// The method `SendOffsets`.
-    pub const SEND_OFFSETS: Method<
+    pub const SEND_OFFSETS: client::Method<
         super::SendOffsetsRequest,
         super::SendOffsetsResponse,
-    > = Method::new("/tidelog.v1.Transactions/SendOffsets");
+    > = client::Method::new("/tidelog.v1.Transactions/SendOffsets");
     /// The method `EndTransaction`.
-    pub const END_TRANSACTION: Method<
+    pub const END_TRANSACTION: client::Method<
         super::EndTransactionRequest,
         super::EndTransactionResponse,
-    > = Method::new("/tidelog.v1.Transactions/EndTransaction");
+    > = client::Method::new("/tidelog.v1.Transactions/EndTransaction");
     /// The method `ListTransactions`.
-    pub const LIST_TRANSACTIONS: Method<
+    pub const LIST_TRANSACTIONS: client::Method<
         super::ListTransactionsRequest,
         super::ListTransactionsResponse,
-    > = Method::new("/tidelog.v1.Transactions/ListTransactions");
+    > = client::Method::new("/tidelog.v1.Transactions/ListTransactions");
     /// The method `AbortTransaction`.
-    pub const ABORT_TRANSACTION: Method<
+    pub const ABORT_TRANSACTION: client::Method<
         super::AbortTransactionRequest,
         super::AbortTransactionResponse,
-    > = Method::new("/tidelog.v1.Transactions/AbortTransaction");
+    > = client::Method::new("/tidelog.v1.Transactions/AbortTransaction");
     /// The method `DeleteTransactionalId`.
-    pub const DELETE_TRANSACTIONAL_ID: Method<
+    pub const DELETE_TRANSACTIONAL_ID: client::Method<
         super::DeleteTransactionalIdRequest,
         super::DeleteTransactionalIdResponse,
-    > = Method::new("/tidelog.v1.Transactions/DeleteTransactionalId");
+    > = client::Method::new("/tidelog.v1.Transactions/DeleteTransactionalId");
     /// The method `ListOpenTransactions`.
-    pub const LIST_OPEN_TRANSACTIONS: Method<
+    pub const LIST_OPEN_TRANSACTIONS: client::Method<
         super::ListOpenTransactionsRequest,
         super::ListOpenTransactionsResponse,
-    > = Method::new("/tidelog.v1.Transactions/ListOpenTransactions");
+    > = client::Method::new("/tidelog.v1.Transactions/ListOpenTransactions");
     /// The method `EndOrphanedTransaction`.
-    pub const END_ORPHANED_TRANSACTION: Method<
+    pub const END_ORPHANED_TRANSACTION: client::Method<
         super::EndOrphanedTransactionRequest,
         super::EndOrphanedTransactionResponse,
-    > = Method::new("/tidelog.v1.Transactions/EndOrphanedTransaction");
+    > = client::Method::new("/tidelog.v1.Transactions/EndOrphanedTransaction");
     /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
     /// together or not at all. They need cluster version 3.
     ///
@@ -13896,72 +8690,28 @@ pub mod transactions_client {
     /// NOT_LEADER, and with the leader if they know it.
     #[derive(Debug, Clone)]
     pub struct TransactionsClient<T> {
-        inner: tonic::client::Grpc<T>,
+        grpc: tonic::client::Grpc<T>,
     }
-    impl<T> TransactionsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
+    impl<T: client::Transport> TransactionsClient<T> {
+        /// Creates a client that calls through `transport`.
+        pub fn new(transport: T) -> Self {
+            Self {
+                grpc: tonic::client::Grpc::new(transport),
+            }
         }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> TransactionsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            TransactionsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
+        /// Limits the size of a response. The default is 4 MiB.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
+        pub fn max_decoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_decoding_message_size(bytes),
+            }
         }
-        /// Enable decompressing responses.
+        /// Limits the size of a request. By default, there is no limit.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
+        pub fn max_encoding_message_size(self, bytes: usize) -> Self {
+            Self {
+                grpc: self.grpc.max_encoding_message_size(bytes),
+            }
         }
         /// Makes the caller the only producer of a transactional id. Fences the former producer, and aborts its open
         /// transaction.
@@ -13970,26 +8720,8 @@ pub mod transactions_client {
         pub async fn init_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::InitTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitTransactionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Transactions/InitTransactions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Transactions", "InitTransactions"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::InitTransactionsResponse>, tonic::Status> {
+            INIT_TRANSACTIONS.call(&mut self.grpc, request.into_request()).await
         }
         /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
         /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
@@ -14000,26 +8732,8 @@ pub mod transactions_client {
         pub async fn send_offsets(
             &mut self,
             request: impl tonic::IntoRequest<super::SendOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SendOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Transactions/SendOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Transactions", "SendOffsets"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::SendOffsetsResponse>, tonic::Status> {
+            SEND_OFFSETS.call(&mut self.grpc, request.into_request()).await
         }
         /// Commits or aborts a transaction. May be repeated until it has a result. Before a commit, all batches, offsets and
         /// accepts must be acknowledged. Success means that the outcome is durable. Readers see it when the call returns,
@@ -14034,26 +8748,8 @@ pub mod transactions_client {
         pub async fn end_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::EndTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EndTransactionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Transactions/EndTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Transactions", "EndTransaction"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::EndTransactionResponse>, tonic::Status> {
+            END_TRANSACTION.call(&mut self.grpc, request.into_request()).await
         }
         /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
         /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
@@ -14062,26 +8758,8 @@ pub mod transactions_client {
         pub async fn list_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTransactionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Transactions/ListTransactions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Transactions", "ListTransactions"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::ListTransactionsResponse>, tonic::Status> {
+            LIST_TRANSACTIONS.call(&mut self.grpc, request.into_request()).await
         }
         /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
         ///
@@ -14089,26 +8767,8 @@ pub mod transactions_client {
         pub async fn abort_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AbortTransactionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Transactions/AbortTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("tidelog.v1.Transactions", "AbortTransaction"));
-            self.inner.unary(req, path, codec).await
+        ) -> Result<tonic::Response<super::AbortTransactionResponse>, tonic::Status> {
+            ABORT_TRANSACTION.call(&mut self.grpc, request.into_request()).await
         }
         /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
         /// transaction. The next `InitTransactions` gets a new producer id.
@@ -14117,28 +8777,11 @@ pub mod transactions_client {
         pub async fn delete_transactional_id(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteTransactionalIdRequest>,
-        ) -> std::result::Result<
+        ) -> Result<
             tonic::Response<super::DeleteTransactionalIdResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Transactions/DeleteTransactionalId",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("tidelog.v1.Transactions", "DeleteTransactionalId"),
-                );
-            self.inner.unary(req, path, codec).await
+            DELETE_TRANSACTIONAL_ID.call(&mut self.grpc, request.into_request()).await
         }
         /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
         ///
@@ -14146,28 +8789,11 @@ pub mod transactions_client {
         pub async fn list_open_transactions(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOpenTransactionsRequest>,
-        ) -> std::result::Result<
+        ) -> Result<
             tonic::Response<super::ListOpenTransactionsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Transactions/ListOpenTransactions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("tidelog.v1.Transactions", "ListOpenTransactions"),
-                );
-            self.inner.unary(req, path, codec).await
+            LIST_OPEN_TRANSACTIONS.call(&mut self.grpc, request.into_request()).await
         }
         /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
         /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
@@ -14176,74 +8802,57 @@ pub mod transactions_client {
         pub async fn end_orphaned_transaction(
             &mut self,
             request: impl tonic::IntoRequest<super::EndOrphanedTransactionRequest>,
-        ) -> std::result::Result<
+        ) -> Result<
             tonic::Response<super::EndOrphanedTransactionResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::api::grpc::codec::BytesCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/tidelog.v1.Transactions/EndOrphanedTransaction",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("tidelog.v1.Transactions", "EndOrphanedTransaction"),
-                );
-            self.inner.unary(req, path, codec).await
+            END_ORPHANED_TRANSACTION.call(&mut self.grpc, request.into_request()).await
         }
     }
 }
-/// Generated server implementations.
+/// The server of `Transactions`.
 #[cfg(feature = "server")]
 pub mod transactions_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with TransactionsServer.
-    #[async_trait]
-    pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
+    use std::sync::Arc;
+    use std::task::{Context, Poll};
+    use crate::api::grpc::server;
+    /// The name of the service in the paths of its calls.
+    pub const SERVICE_NAME: &str = "tidelog.v1.Transactions";
+    /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
+    /// together or not at all. They need cluster version 3.
+    ///
+    /// A producer calls `InitTransactions` once. A transaction begins with its first batch (`ProduceBatch.transactional_id`),
+    /// offset (`SendOffsets`) or accept (`Settlement.transaction`), and ends with `EndTransaction`. Every transaction has
+    /// its own producer epoch, in which the sequences of each partition start at 0.
+    ///
+    /// The coordinator of a transactional id is found like that of a group with the same name. Other brokers respond with
+    /// NOT_LEADER, and with the leader if they know it.
+    pub trait Transactions: Send + Sync + 'static {
         /// Makes the caller the only producer of a transactional id. Fences the former producer, and aborts its open
         /// transaction.
         ///
         /// Permissions: `write` on the transactional id.
-        async fn init_transactions(
+        fn init_transactions(
             &self,
             request: tonic::Request<super::InitTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitTransactionsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::InitTransactionsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Adds offsets of a consumer group to a transaction: all of them or none. Served by the coordinator of the group.
         /// Fails with FENCED_MEMBER_EPOCH unless the member has owned every partition since `epoch`, with UNKNOWN_MEMBER_ID if
         /// it has left, and with INVALID_PRODUCER_EPOCH if the transaction has ended. The producer must then abort.
         ///
         /// Permissions: as `InitTransactions`, and `read` on the consumer group and on each topic.
         /// Usage: essential.
-        async fn send_offsets(
+        fn send_offsets(
             &self,
             request: tonic::Request<super::SendOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::SendOffsetsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<tonic::Response<super::SendOffsetsResponse>, tonic::Status>,
+        > + Send;
         /// Commits or aborts a transaction. May be repeated until it has a result. Before a commit, all batches, offsets and
         /// accepts must be acknowledged. Success means that the outcome is durable. Readers see it when the call returns,
         /// unless a partition has not answered within 5 s.
@@ -14254,573 +8863,192 @@ pub mod transactions_server {
         ///
         /// Permissions: as `InitTransactions`.
         /// Usage: essential.
-        async fn end_transaction(
+        fn end_transaction(
             &self,
             request: tonic::Request<super::EndTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EndTransactionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::EndTransactionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Describes one transactional id, or all those that this broker coordinates. The latter fails with
         /// COORDINATOR_LOAD_IN_PROGRESS while a coordinator has no leader.
         ///
         /// Permissions: lists the ids with `describe`; names only the topics with `describe`.
-        async fn list_transactions(
+        fn list_transactions(
             &self,
             request: tonic::Request<super::ListTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListTransactionsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListTransactionsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Aborts the open transaction of an id, for an operator. Its producer can go on with the next one.
         ///
         /// Permissions: as `InitTransactions`.
-        async fn abort_transaction(
+        fn abort_transaction(
             &self,
             request: tonic::Request<super::AbortTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AbortTransactionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::AbortTransactionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Deletes a transactional id, which fences its producer. Fails with CONCURRENT_TRANSACTIONS while it has a
         /// transaction. The next `InitTransactions` gets a new producer id.
         ///
         /// Permissions: as `InitTransactions`.
-        async fn delete_transactional_id(
+        fn delete_transactional_id(
             &self,
             request: tonic::Request<super::DeleteTransactionalIdRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteTransactionalIdResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::DeleteTransactionalIdResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Lists the transactions that are open in one partition, or in all partitions that this broker leads.
         ///
         /// Permissions: lists the topics with `describe`; names the ids as `ListTransactions`.
-        async fn list_open_transactions(
+        fn list_open_transactions(
             &self,
             request: tonic::Request<super::ListOpenTransactionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOpenTransactionsResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::ListOpenTransactionsResponse>,
+                tonic::Status,
+            >,
+        > + Send;
         /// Ends a transaction in one partition, if its coordinator has lost it. Served by the leader of the partition. Fails
         /// with INVALID_TXN_STATE if the coordinator knows the transaction, and with RESOURCE_NOT_FOUND if it is not open.
         ///
         /// Permissions: `alter` on `cluster`, and `describe` on the topic.
-        async fn end_orphaned_transaction(
+        fn end_orphaned_transaction(
             &self,
             request: tonic::Request<super::EndOrphanedTransactionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EndOrphanedTransactionResponse>,
-            tonic::Status,
-        > {
-            Err(tonic::Status::unimplemented("Not yet implemented"))
-        }
+        ) -> impl Future<
+            Output = Result<
+                tonic::Response<super::EndOrphanedTransactionResponse>,
+                tonic::Status,
+            >,
+        > + Send;
     }
-    /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
-    /// together or not at all. They need cluster version 3.
-    ///
-    /// A producer calls `InitTransactions` once. A transaction begins with its first batch (`ProduceBatch.transactional_id`),
-    /// offset (`SendOffsets`) or accept (`Settlement.transaction`), and ends with `EndTransaction`. Every transaction has
-    /// its own producer epoch, in which the sequences of each partition start at 0.
-    ///
-    /// The coordinator of a transactional id is found like that of a group with the same name. Other brokers respond with
-    /// NOT_LEADER, and with the leader if they know it.
+    /// Passes each call to its handler in [`Transactions`].
     #[derive(Debug)]
     pub struct TransactionsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
+        service: Arc<T>,
+        limits: server::MessageLimits,
     }
     impl<T> TransactionsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
+        /// Creates a server with the handlers of `service`.
+        pub fn new(service: T) -> Self {
             Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
+                service: Arc::new(service),
+                limits: server::MessageLimits::default(),
             }
         }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
+        /// Limits the size of a request. The default is 4 MiB.
         #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
+        pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.request_bytes = Some(bytes);
             self
         }
-        /// Compress responses with the given encoding, if the client supports it.
+        /// Limits the size of a response. By default, there is no limit.
         #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
+        pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
+            self.limits.response_bytes = Some(bytes);
             self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for TransactionsServer<T>
-    where
-        T: Transactions,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/tidelog.v1.Transactions/InitTransactions" => {
-                    #[allow(non_camel_case_types)]
-                    struct InitTransactionsSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::InitTransactionsRequest>
-                    for InitTransactionsSvc<T> {
-                        type Response = super::InitTransactionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::InitTransactionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::init_transactions(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = InitTransactionsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Transactions/SendOffsets" => {
-                    #[allow(non_camel_case_types)]
-                    struct SendOffsetsSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::SendOffsetsRequest>
-                    for SendOffsetsSvc<T> {
-                        type Response = super::SendOffsetsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SendOffsetsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::send_offsets(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SendOffsetsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Transactions/EndTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct EndTransactionSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::EndTransactionRequest>
-                    for EndTransactionSvc<T> {
-                        type Response = super::EndTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EndTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::end_transaction(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EndTransactionSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Transactions/ListTransactions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListTransactionsSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::ListTransactionsRequest>
-                    for ListTransactionsSvc<T> {
-                        type Response = super::ListTransactionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListTransactionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::list_transactions(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListTransactionsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Transactions/AbortTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct AbortTransactionSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::AbortTransactionRequest>
-                    for AbortTransactionSvc<T> {
-                        type Response = super::AbortTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AbortTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::abort_transaction(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AbortTransactionSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Transactions/DeleteTransactionalId" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteTransactionalIdSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::DeleteTransactionalIdRequest>
-                    for DeleteTransactionalIdSvc<T> {
-                        type Response = super::DeleteTransactionalIdResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteTransactionalIdRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::delete_transactional_id(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteTransactionalIdSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Transactions/ListOpenTransactions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListOpenTransactionsSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::ListOpenTransactionsRequest>
-                    for ListOpenTransactionsSvc<T> {
-                        type Response = super::ListOpenTransactionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListOpenTransactionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::list_open_transactions(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListOpenTransactionsSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/tidelog.v1.Transactions/EndOrphanedTransaction" => {
-                    #[allow(non_camel_case_types)]
-                    struct EndOrphanedTransactionSvc<T: Transactions>(pub Arc<T>);
-                    impl<
-                        T: Transactions,
-                    > tonic::server::UnaryService<super::EndOrphanedTransactionRequest>
-                    for EndOrphanedTransactionSvc<T> {
-                        type Response = super::EndOrphanedTransactionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EndOrphanedTransactionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Transactions>::end_orphaned_transaction(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EndOrphanedTransactionSvc(inner);
-                        let codec = crate::api::grpc::codec::BytesCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
         }
     }
     impl<T> Clone for TransactionsServer<T> {
         fn clone(&self) -> Self {
-            let inner = self.inner.clone();
             Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
+                service: Arc::clone(&self.service),
+                limits: self.limits,
             }
         }
     }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "tidelog.v1.Transactions";
     impl<T> tonic::server::NamedService for TransactionsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+    impl<T: Transactions> tonic::codegen::Service<server::HttpRequest>
+    for TransactionsServer<T> {
+        type Response = server::HttpResponse;
+        type Error = std::convert::Infallible;
+        type Future = server::Answer;
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, request: server::HttpRequest) -> server::Answer {
+            let service = Arc::clone(&self.service);
+            match request.uri().path() {
+                "/tidelog.v1.Transactions/InitTransactions" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.init_transactions(request).await },
+                    )
+                }
+                "/tidelog.v1.Transactions/SendOffsets" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.send_offsets(request).await },
+                    )
+                }
+                "/tidelog.v1.Transactions/EndTransaction" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.end_transaction(request).await },
+                    )
+                }
+                "/tidelog.v1.Transactions/ListTransactions" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.list_transactions(request).await },
+                    )
+                }
+                "/tidelog.v1.Transactions/AbortTransaction" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move { service.abort_transaction(request).await },
+                    )
+                }
+                "/tidelog.v1.Transactions/DeleteTransactionalId" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.delete_transactional_id(request).await
+                        },
+                    )
+                }
+                "/tidelog.v1.Transactions/ListOpenTransactions" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.list_open_transactions(request).await
+                        },
+                    )
+                }
+                "/tidelog.v1.Transactions/EndOrphanedTransaction" => {
+                    server::unary(
+                        request,
+                        self.limits,
+                        |request| async move {
+                            service.end_orphaned_transaction(request).await
+                        },
+                    )
+                }
+                _ => server::unimplemented(),
+            }
+        }
     }
 }

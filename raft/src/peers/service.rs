@@ -86,7 +86,6 @@ impl PeerService {
 
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
-#[tonic::async_trait]
 impl Peer for PeerService {
     type LinkStream = Responses<peer::Answers>;
     type ReadLogStream = Responses<peer::LogPart>;

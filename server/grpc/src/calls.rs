@@ -40,19 +40,6 @@ pub enum Callers {
 
 include!("generated/calls.rs");
 
-/// Fails the build unless these are all calls of a service; the error names the missing one.
-///
-/// The traits of some services have default handlers, so that a new call breaks no program. Without this check, a
-/// forgotten handler would answer `UNIMPLEMENTED`.
-#[macro_export]
-macro_rules! handles_all {
-    ($service:ident: $($call:ident),*) => {
-        const _: fn($crate::calls::$service) = |call| match call {
-            $($crate::calls::$service::$call => {})*
-        };
-    };
-}
-
 /// Returns the row of a path such as `/tidelog.v1.Broker/Produce`.
 pub fn find(path: &str) -> Option<&'static Call> {
     static BY_PATH: LazyLock<HashMap<String, &'static Call>> =

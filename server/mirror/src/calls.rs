@@ -39,9 +39,6 @@ pub(crate) struct Service {
 /// Implements the calls from a table of their handlers and messages. `with` names a further field that a handler gets.
 macro_rules! calls {
     ($($module:ident::$call:ident($request:ident) -> $response:ident $(, with $field:ident)?;)*) => {
-        tidelog_grpc::handles_all!(MirrorsCall: $($call),*);
-
-        #[tonic::async_trait]
         impl Mirrors for Service {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 self.node.joined().await;

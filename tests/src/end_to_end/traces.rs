@@ -34,7 +34,6 @@ struct Collector {
 
 struct Taking(mpsc::UnboundedSender<Span>);
 
-#[tonic::async_trait]
 impl TraceService for Taking {
     async fn export(
         &self,

@@ -6,7 +6,7 @@ use crate::tree::Manifest;
 /// libraries that it may use.
 const LAYERS: [(&str, &str, &str); 26] = [
     ("proto", "tidelog-proto", "tonic prost"),
-    ("proto/generator", "tidelog-proto-generator", "prost tonic"),
+    ("proto/generator", "tidelog-proto-generator", "prost"),
     ("log", "tidelog-log", "proto"),
     ("raft/state", "tidelog-state", "proto log prost"),
     ("raft", "tidelog-raft", "proto log state tokio tonic hyper prost openraft"),

@@ -84,7 +84,6 @@ impl BareBroker {
     }
 }
 
-#[tonic::async_trait]
 impl Broker for BareBroker {
     type ProduceStream = Responses<v1::ProduceResponse>;
     type FetchStream = Responses<v1::FetchResponse>;

@@ -1,19 +1,25 @@
-//! Calls any unary method by its constant.
+//! Makes the calls of the generated clients, and calls any unary method by its constant.
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use prost::Message;
 use tonic::body::Body;
 use tonic::client::{Grpc, GrpcService};
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::StdError;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::{GrpcMethod, Request, Response, Status};
+use tonic::codegen::tokio_stream::Stream;
+use tonic::{Request, Response, Status, Streaming};
 
 use super::Payload;
+use super::codec::{BytesCodec, Untyped, decode};
+
+/// What carries the calls of a client, such as tonic's `Channel`.
+pub trait Transport: GrpcService<Body, ResponseBody: Send + 'static + http_body::Body<Error: Into<StdError>>> {}
+
+impl<T> Transport for T where T: GrpcService<Body, ResponseBody: Send + 'static + http_body::Body<Error: Into<StdError>>> {}
 
 /// A unary method with requests of type `Q` and responses of type `R`. The module of each client has a constant for
 /// each of its unary methods.
@@ -44,6 +50,15 @@ impl<Q, R> Method<Q, R> {
     pub fn decode(&self, response: Bytes) -> Result<R, Status> {
         (self.decode)(response)
     }
+
+    pub(crate) async fn call(&self, grpc: &mut Grpc<impl Transport>, request: Request<Q>) -> Result<Response<R>, Status>
+    where
+        Q: Payload,
+    {
+        let response = call(grpc, self.path, request.map(|message| Arc::new(message) as _)).await?;
+        let (metadata, message, extensions) = response.into_parts();
+        Ok(Response::from_parts(metadata, self.decode(message)?, extensions))
+    }
 }
 
 impl<Q, R> fmt::Debug for Method<Q, R> {
@@ -59,65 +74,42 @@ impl<Q, R> fmt::Debug for Method<Q, R> {
 ///
 /// # Panics
 /// If `path` is not the path of a URI.
-pub async fn call<T>(
-    grpc: &mut Grpc<T>,
+pub async fn call(
+    grpc: &mut Grpc<impl Transport>,
     path: &'static str,
-    mut request: Request<Arc<dyn Payload>>,
-) -> Result<Response<Bytes>, Status>
-where
-    T: GrpcService<Body>,
-    T::ResponseBody: Send + 'static,
-    <T::ResponseBody as http_body::Body>::Error: Into<StdError>,
-{
-    grpc.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {}", error.into())))?;
-    // Interceptors read the method's name from the extensions.
-    let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
-    request.extensions_mut().insert(GrpcMethod::new(service, method));
+    request: Request<Arc<dyn Payload>>,
+) -> Result<Response<Bytes>, Status> {
+    ready(grpc).await?;
     grpc.unary(request, PathAndQuery::from_static(path), Untyped).await
 }
 
-/// Decodes a message. A malformed one is `INTERNAL`, as in every gRPC library.
-fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
-    M::decode(bytes).map_err(malformed)
+pub(crate) async fn server_streaming<Q: Message + 'static, R: Message + Default + 'static>(
+    grpc: &mut Grpc<impl Transport>,
+    path: &'static str,
+    request: Request<Q>,
+) -> Result<Response<Streaming<R>>, Status> {
+    ready(grpc).await?;
+    grpc.server_streaming(request, PathAndQuery::from_static(path), BytesCodec::default()).await
 }
 
-fn malformed(error: prost::DecodeError) -> Status {
-    Status::internal(error.to_string())
+pub(crate) async fn client_streaming<Q: Message + 'static, R: Message + Default + 'static>(
+    grpc: &mut Grpc<impl Transport>,
+    path: &'static str,
+    request: Request<impl Stream<Item = Q> + Send + 'static>,
+) -> Result<Response<R>, Status> {
+    ready(grpc).await?;
+    grpc.client_streaming(request, PathAndQuery::from_static(path), BytesCodec::default()).await
 }
 
-/// Sends any message, and receives a message as its bytes.
-struct Untyped;
-
-impl Codec for Untyped {
-    type Encode = Arc<dyn Payload>;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
+pub(crate) async fn streaming<Q: Message + 'static, R: Message + Default + 'static>(
+    grpc: &mut Grpc<impl Transport>,
+    path: &'static str,
+    request: Request<impl Stream<Item = Q> + Send + 'static>,
+) -> Result<Response<Streaming<R>>, Status> {
+    ready(grpc).await?;
+    grpc.streaming(request, PathAndQuery::from_static(path), BytesCodec::default()).await
 }
 
-impl Encoder for Untyped {
-    type Item = Arc<dyn Payload>;
-    type Error = Status;
-
-    fn encode(&mut self, message: Self::Item, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.encode_into(buffer);
-        Ok(())
-    }
-}
-
-impl Decoder for Untyped {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
+async fn ready(grpc: &mut Grpc<impl Transport>) -> Result<(), Status> {
+    grpc.ready().await.map_err(|error| Status::unknown(format!("Service was not ready: {}", error.into())))
 }

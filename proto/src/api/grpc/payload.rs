@@ -1,4 +1,4 @@
-//! The requests of calls by a method's constant.
+//! The messages of unary calls.
 
 use prost::Message;
 use tonic::codec::EncodeBuf;

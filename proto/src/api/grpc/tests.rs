@@ -15,7 +15,6 @@ use crate::api::otlp::{ExportTraceServiceRequest, ExportTraceServiceResponse, Re
 /// Returns the headers of a request with its response, and refuses an empty request.
 struct Echo;
 
-#[tonic::async_trait]
 impl TraceService for Echo {
     async fn export(
         &self,

@@ -10,8 +10,6 @@ use crate::hub::HubHandle;
 #[derive(Debug)]
 pub(crate) struct RelayService(pub(crate) HubHandle);
 
-#[tonic::async_trait]
-#[deny(clippy::missing_trait_methods, reason = "a forgotten handler would answer UNIMPLEMENTED")]
 impl Amqp for RelayService {
     async fn relay(&self, request: Request<RelayRequest>) -> Result<Response<RelayResponse>, Status> {
         let request = request.into_inner();

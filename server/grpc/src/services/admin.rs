@@ -47,9 +47,6 @@ impl AdminService {
 /// `with` names a further field that a function gets.
 macro_rules! admin_calls {
     ($($call:ident($request:ident) -> $response:ident $(, with $field:ident)? = $serve:ident($handler:path);)*) => {
-        crate::handles_all!(AdminCall: $($call),*);
-
-        #[tonic::async_trait]
         impl Admin for AdminService {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 let access = access_of(&self.node.plane.gate, &request);

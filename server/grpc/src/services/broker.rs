@@ -66,7 +66,6 @@ impl BrokerService {
 
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-#[tonic::async_trait]
 impl Broker for BrokerService {
     type ProduceStream = Responses<v1::ProduceResponse>;
     type FetchStream = Responses<v1::FetchResponse>;

@@ -25,7 +25,6 @@ type Responses = BoxStream<'static, Result<v1::JoinResponse, Status>>;
 /// Implements the unary calls from a table of their names and messages. `with` names a further field that a call gets.
 macro_rules! group_calls {
     ($($call:ident($request:ident) -> $response:ident $(, with $field:ident)?;)*) => {
-        #[tonic::async_trait]
         impl Groups for GroupsService {
             type JoinStream = Responses;
 

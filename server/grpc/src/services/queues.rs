@@ -33,7 +33,6 @@ type Responses = BoxStream<'static, Result<v1::ConsumeResponse, Status>>;
 /// `with` names a further field that a function gets.
 macro_rules! queue_calls {
     ($($call:ident($request:ident) -> $response:ident $(, with $field:ident)? = $serve:path $(, $limit:ident)?;)*) => {
-        #[tonic::async_trait]
         impl Queues for QueuesService {
             type ConsumeStream = Responses;
 

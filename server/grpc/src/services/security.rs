@@ -37,7 +37,6 @@ type Responses = BoxStream<'static, Result<v1::LoginResponse, Status>>;
 /// Implements the unary calls from a table of their names, their messages and the functions that serve them.
 macro_rules! security_calls {
     ($($call:ident($request:ident) -> $response:ident = $module:ident;)*) => {
-        #[tonic::async_trait]
         impl Security for SecurityService {
             type LoginStream = Responses;
 

@@ -24,10 +24,6 @@ macro_rules! transaction_calls {
         { $($call:ident($request:ident) -> $response:ident $(, with $field:ident)?;)* }
         { $($module:ident::$of_peer:ident($asked:ident) -> $answer:ident $(, with $peer_field:ident)?;)* }
     ) => {
-        crate::handles_all!(TransactionsCall: $($call),*);
-        crate::handles_all!(ParticipationCall: $($of_peer),*);
-
-        #[tonic::async_trait]
         impl Transactions for TransactionsService {
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
                 let access = access_of(&self.node.plane.gate, &request);
@@ -35,7 +31,6 @@ macro_rules! transaction_calls {
             })*
         }
 
-        #[tonic::async_trait]
         impl Participation for TransactionsService {
             $(async fn $of_peer(&self, request: Request<peer::$asked>) -> Result<Response<peer::$answer>, Status> {
                 let answer = $module::$of_peer(&self.node, $(&self.$peer_field,)? request.into_inner()).await;

@@ -66,9 +66,6 @@ pub fn origin<T>(request: &Request<T>) -> Result<Arc<Origin>, Status> {
     caller.map(|caller| Arc::clone(&caller.origin)).ok_or_else(|| Status::internal("the connection is unknown"))
 }
 
-crate::handles_all!(TrustCall: challenge, prove, redeem, confirm);
-
-#[tonic::async_trait]
 impl Trust for TrustService {
     async fn challenge(
         &self,
