@@ -6,6 +6,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tidelog_client::{Client, ConsumedRecord, Consumer, IsolationLevel, NewTopic, OffsetSpec, Position, Record};
 use tidelog_server::{Broker, Platform};
+use tidelog_testkit::memory_dir;
 use tokio::time::timeout;
 
 use crate::brokers::start_broker;
@@ -22,7 +23,7 @@ pub(crate) struct Running {
 impl Running {
     /// Starts a broker on free ports, with some configs.
     pub(crate) async fn start(configs: &[(&str, &str)]) -> Self {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = memory_dir();
         let broker = start_broker(&Platform::default(), &dir.path().join("data"), configs).await;
         Self { broker, dir }
     }

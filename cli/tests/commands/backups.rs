@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rustix::process::Signal;
 use serde_json::json;
-use tidelog_testkit::poll;
+use tidelog_testkit::{memory_dir, poll};
 
 use crate::broker::{Broker, serve};
 use crate::topics::config;
@@ -63,7 +63,7 @@ fn a_backup_restores_records_and_configs_in_another_cluster() {
 fn a_restored_topic_keeps_what_the_defaults_of_its_old_cluster_kept() {
     let [from, to] =
         ["retention_ms = 'none'", "retention_bytes = 1\ncleanup_policy = 'compact,delete'"].map(|defaults| {
-            let dir = tempfile::tempdir().unwrap();
+            let dir = memory_dir();
             let file = dir.path().join("tidelog.toml");
             fs::write(&file, format!("[topic]\n{defaults}\n")).unwrap();
             let mut command = serve(&dir.path().join("data"), "");

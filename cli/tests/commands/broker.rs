@@ -6,7 +6,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidelog_testkit::{BrokerProcess, Process};
+use tidelog_testkit::{BrokerProcess, Process, memory_dir};
 
 use crate::shell::Shell;
 
@@ -40,7 +40,7 @@ impl Broker {
 
     /// Starts a broker. `configs` is a space-separated list of `key=value` pairs.
     pub(crate) fn with(configs: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = memory_dir();
         let command = serve(&dir.path().join("data"), configs);
         Self::start_by(command, dir)
     }

@@ -1,13 +1,14 @@
 //! Configs of brokers: `config check` and `serve` accept and reject the same configs.
 
 use serde_json::json;
+use tidelog_testkit::memory_dir;
 
 use crate::broker::{Broker, serve};
 use crate::shell::{Run, Shell};
 
 /// Runs `config check` on a file, with `settings` as environment variables.
 fn check(file: &str, settings: &str) -> Run {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     let path = dir.path().join("tidelog.toml");
     std::fs::write(&path, file).unwrap();
     Shell::with(settings).run(&format!("config check --output json --config {}", path.display()))
@@ -38,7 +39,7 @@ fn config_check_rejects_the_configs_that_serve_rejects() {
         ("[topic]\nretention_ms = '7x'", "a duration such as 90s or 7d"),
     ] {
         check(&format!("data_dir = 'd'\n{config}"), "").is_refused(reason);
-        let dir = tempfile::tempdir().unwrap();
+        let dir = memory_dir();
         let file = dir.path().join("tidelog.toml");
         std::fs::write(&file, config).unwrap();
         Run::of(serve(&dir.path().join("data"), "").arg("--config").arg(&file)).is_refused(reason);
@@ -51,7 +52,7 @@ fn config_check_rejects_the_configs_that_serve_rejects() {
 fn too_many_default_partitions_fail_the_check_but_not_the_start() {
     assert_eq!(check("data_dir = 'd'", "num_partitions=4096").code, 0);
     check("data_dir = 'd'", "num_partitions=4097").is_refused("to 4096");
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     Run::of(&mut serve(&dir.path().join("data"), "num_partitions=10001")).is_refused("to 4096");
     let mut command = serve(&dir.path().join("data"), "num_partitions=10000");
     command.stderr(std::fs::File::create(dir.path().join("log")).unwrap());

@@ -1,7 +1,7 @@
 //! Cluster addresses, and the errors that wrong addresses cause.
 
 use serde_json::json;
-use tidelog_testkit::free_addresses;
+use tidelog_testkit::{free_addresses, memory_dir};
 
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
@@ -14,7 +14,7 @@ fn addresses_may_have_a_scheme_and_errors_name_the_mistake() {
     broker.done("topic create orders --if-not-exists -p 2");
     let again = broker.done("topic create orders --if-not-exists");
     assert_eq!(again, "topic orders exists and has 2 partitions, 1 replica each (3 once there are 3 brokers)\n");
-    let home = tempfile::tempdir().unwrap();
+    let home = memory_dir();
     let shell = Shell::default().in_home(home.path());
     for address in [format!("http://{address}/"), format!("' {address}, '")] {
         assert!(shell.done(&format!("topic list --bootstrap {address}")).contains("\norders "), "{address}");

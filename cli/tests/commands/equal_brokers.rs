@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
-use tidelog_testkit::{Cluster, free_addresses, poll};
+use tidelog_testkit::{Cluster, free_addresses, memory_dir, poll};
 
 use crate::http::get;
 use crate::shell::{Shell, broker_program};
@@ -18,7 +18,7 @@ struct EqualBrokers {
 
 impl EqualBrokers {
     fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = memory_dir();
         let cluster = Cluster::new(&broker_program(), dir.path(), &free_addresses::<3>());
         let configs = format!("log=info rack= join={}", cluster.bootstrap());
         Self { cluster, http_addresses: free_addresses(), configs, dir }

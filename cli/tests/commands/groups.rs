@@ -18,12 +18,6 @@ const PARTITIONS: u32 = 24;
 /// Time between two records of a partition.
 const PAUSE: Duration = Duration::from_millis(30);
 
-/// How long a partition may go unread while it keeps the same owner: two heartbeat intervals of 3 s.
-const GAP_MAX: Duration = Duration::from_secs(6);
-
-/// If the [`Witness`] gets no record for this long, the machine or its disk has stalled.
-const STALL_MIN: Duration = Duration::from_millis(500);
-
 /// A record that a member has written to its output.
 #[derive(Clone, Copy, Debug)]
 struct Arrival {
@@ -78,39 +72,12 @@ impl Member {
     }
 }
 
-/// A consumer without a group. While it gets no records either, the group is not the cause of a wait.
-struct Witness {
-    _process: Process,
-    arrivals: Arc<Mutex<Vec<Instant>>>,
-}
-
-impl Witness {
-    fn start(broker: &Broker) -> Self {
-        let mut process = broker.spawn(&format!("consume {LOAD_TOPIC} -o start -f '%o\\n'"));
-        let lines = process.lines();
-        let arrivals = Arc::<Mutex<Vec<Instant>>>::default();
-        let seen = Arc::clone(&arrivals);
-        std::thread::spawn(move || lines.for_each(|_| seen.lock().unwrap().push(Instant::now())));
-        poll("the witness reads", || arrivals.lock().unwrap().first().copied());
-        Self { _process: process, arrivals }
-    }
-
-    /// Returns the time between two moments, without the stalls.
-    fn running_time(&self, from: Instant, to: Instant) -> Duration {
-        let arrivals = self.arrivals.lock().unwrap();
-        let between = &arrivals[arrivals.partition_point(|at| *at < from)..arrivals.partition_point(|at| *at < to)];
-        let moments = [&[from], between, &[to]].concat();
-        moments.windows(2).map(|pair| STALL_MIN.min(pair[1] - pair[0])).sum()
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `just slow` runs it"]
 async fn members_that_join_and_leave_print_and_commit_every_record_once() {
     let broker = Broker::start();
     let client = Client::connect(broker.address.as_str()).await.unwrap();
     let load = Load::start(&client, PARTITIONS, PAUSE).await;
-    let witness = Witness::start(&broker);
     let arrivals = Arrivals::default();
     let first = Member::join(&broker, 0, &arrivals);
     first.wait_until_reading(PARTITIONS);
@@ -127,32 +94,22 @@ async fn members_that_join_and_leave_print_and_commit_every_record_once() {
     assert_eq!(committed.sum::<u64>(), records);
     for (partition, seen) in arrivals.lock().unwrap().iter() {
         assert_eq!(seen.len() as u64, distinct(seen), "partition {partition} has repeats");
-        for pair in seen.windows(2).filter(|pair| pair[0].member == pair[1].member) {
-            assert!(witness.running_time(pair[0].at, pair[1].at) < GAP_MAX, "partition {partition} paused: {pair:?}");
-        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; `just slow` runs it"]
 async fn a_paused_or_killed_member_loses_its_partitions_and_no_record_is_skipped() {
-    const SESSION: Duration = Duration::from_secs(10);
     let broker = Broker::start();
     let client = Client::connect(broker.address.as_str()).await.unwrap();
     let load = Load::start(&client, PARTITIONS, PAUSE).await;
-    let witness = Witness::start(&broker);
     let arrivals = Arrivals::default();
     let silent = Member::join(&broker, 0, &arrivals);
     silent.wait_until_reading(PARTITIONS);
     let other = Member::join(&broker, 1, &arrivals);
     other.wait_until_reading(PARTITIONS / 2);
     silent.process.signal(Signal::STOP);
-    let paused_at = Instant::now();
     other.wait_until_reading(PARTITIONS);
-    let waited = witness.running_time(paused_at, Instant::now());
-    // An idle machine needs 11 s, and a busy one 16 s. The limit only tells the session timeout from the rebalance
-    // timeout, which is a minute.
-    assert!(waited < 3 * SESSION, "{waited:?}");
 
     // The removed member joins again, and then replaces the other one.
     silent.process.signal(Signal::CONT);

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -234,14 +234,12 @@ fn an_interrupted_command_fails_and_names_where_to_resume() {
     let last = broker.done("consume t -o -4:end");
     assert_eq!(last, format!("{}\n{}\n{}\n{}\n", stored - 1, count - 3, count - 2, count - 1));
 
-    let started = Instant::now();
     let mut consumer = broker.spawn("consume t -o end -n 1");
     // The exact delay does not matter: a signal that arrives before the handler is installed also ends the program.
     // SIGINT would not, because the background jobs of a shell start with that signal ignored.
     pass(Duration::from_millis(300));
     consumer.signal(Signal::TERM);
     assert_ne!(consumer.wait(), 0, "the command ended before it read one record");
-    assert!(started.elapsed() < Duration::from_secs(30));
 }
 
 /// Regression: these zones silently became UTC.

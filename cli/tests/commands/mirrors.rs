@@ -12,7 +12,7 @@ use std::fs;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tidelog_testkit::poll;
+use tidelog_testkit::{memory_dir, poll};
 
 use crate::broker::{Broker, serve};
 use crate::http::get;
@@ -25,7 +25,7 @@ pub(crate) struct Sources(pub(crate) TempDir);
 
 impl Sources {
     pub(crate) fn new() -> Self {
-        Self(TempDir::new().unwrap())
+        Self(memory_dir())
     }
 
     pub(crate) fn config(&self) -> String {
@@ -33,7 +33,7 @@ impl Sources {
     }
 
     pub(crate) fn start(&self, name: &str) -> Broker {
-        self.start_in(name, TempDir::new().unwrap())
+        self.start_in(name, memory_dir())
     }
 
     pub(crate) fn start_in(&self, name: &str, dir: TempDir) -> Broker {

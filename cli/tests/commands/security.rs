@@ -17,6 +17,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use tempfile::TempDir;
+use tidelog_testkit::memory_dir;
 
 use crate::broker::{Broker, serve};
 use crate::shell::Shell;
@@ -42,7 +43,7 @@ fn secured_in(dir: TempDir, configs: &str) -> Broker {
 
 /// Starts a broker that requires logins, and returns it with the shell of its admin.
 fn secured(configs: &str) -> (Broker, Shell) {
-    let broker = secured_in(TempDir::new().unwrap(), configs);
+    let broker = secured_in(memory_dir(), configs);
     let admin = logged_in(broker.shell(""));
     (broker, admin)
 }

@@ -6,7 +6,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
 use rustix::process::Signal;
-use tidelog_testkit::poll;
+use tidelog_testkit::{memory_dir, poll};
 
 use crate::broker::{Broker, serve};
 use crate::http::{ask, get};
@@ -79,7 +79,7 @@ fn no_request_changes_the_address_of_an_ordinary_broker() {
 /// Regression: no variable could start the image without a mounted password.
 #[test]
 fn a_missing_password_opens_only_a_broker_with_dev() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     let password = dir.path().join("admin.password");
     let image = format!("admin_password_file={}", password.display());
     let refused = Run::of(&mut serve(&dir.path().join("data"), &image));
@@ -98,7 +98,7 @@ fn a_missing_password_opens_only_a_broker_with_dev() {
 
 #[test]
 fn without_a_data_directory_nothing_is_left_behind() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     let mut command =
         Shell::with("log=off").command("serve --dev --listen 127.0.0.1:0 --http 127.0.0.1:0 --output json");
     command.env("TMPDIR", dir.path());

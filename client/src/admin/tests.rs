@@ -26,8 +26,12 @@ impl Scripted {
     fn serve(self, request: HttpRequest) -> Answer {
         let limits = MessageLimits::default();
         match request.uri().path() {
-            path if path == CREATE_TOPICS.path() => server::unary(request, limits, |request| self.create_topics(request)),
-            path if path == DESCRIBE_TOPICS.path() => server::unary(request, limits, |request| self.describe_topics(request)),
+            path if path == CREATE_TOPICS.path() => {
+                server::unary(request, limits, |request| self.create_topics(request))
+            }
+            path if path == DESCRIBE_TOPICS.path() => {
+                server::unary(request, limits, |request| self.describe_topics(request))
+            }
             _ => server::unimplemented(),
         }
     }

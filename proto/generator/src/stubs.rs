@@ -193,7 +193,9 @@ fn route(service: &Service, method: &Method) -> String {
     let path = path(service, method);
     let kind = kind(method);
     let name = &method.name;
-    format!("{path:?} => server::{kind}(request, self.limits, |request| async move {{ service.{name}(request).await }}),\n")
+    format!(
+        "{path:?} => server::{kind}(request, self.limits, |request| async move {{ service.{name}(request).await }}),\n"
+    )
 }
 
 /// Returns the name of the functions in `api::grpc` that make and serve a call of this kind.

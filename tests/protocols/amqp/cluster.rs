@@ -15,6 +15,7 @@ use tidelog_proto::ids::{BrokerId, Offset};
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
 use tidelog_raft::{Host, HostConfig};
 use tidelog_server::{Broker, TestCluster};
+use tidelog_testkit::memory_dir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
@@ -39,7 +40,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) async fn start(count: u32) -> Self {
-        Self::start_in(tempfile::tempdir().unwrap(), count, &[]).await
+        Self::start_in(memory_dir(), count, &[]).await
     }
 
     pub(super) async fn start_in(dir: TempDir, count: u32, configs: &[(&str, &str)]) -> Self {
@@ -49,14 +50,14 @@ impl Cluster {
 
     /// Starts one broker of a cluster that is not upgraded yet.
     pub(super) async fn of_version(cluster_version: ClusterVersion) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = memory_dir();
         format_cluster(dir.path(), cluster_version).await;
         Self::start_in(dir, 1, &[]).await
     }
 
     /// Starts a cluster with a secret and logins, in which `ana` may use all topics and queues.
     pub(super) async fn secured(count: u32) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = memory_dir();
         let (brokers, [admin, ana]) = TestCluster::secured(dir.path(), count).await;
         let cluster = Self { brokers, admin, ana, _dir: dir };
         cluster.brokers.allow(ALL).await;

@@ -9,6 +9,7 @@ use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
 use tidelog_raft::metadata::ClusterVersion;
+use tidelog_testkit::memory_dir;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
@@ -92,7 +93,7 @@ async fn cluster_version_2_is_refused_until_the_upgrade() {
 
 #[tokio::test]
 async fn a_broker_with_amqp_off_disconnects_and_creates_nothing() {
-    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[("amqp", "false")]).await;
+    let cluster = Cluster::start_in(memory_dir(), 1, &[("amqp", "false")]).await;
     let mut client = Client::greet(cluster.broker(1), &PROTOCOL_HEADER).await;
     assert!(timeout(PATIENCE, client.stream.read_u8()).await.unwrap().is_err());
     assert_eq!(cluster.state().topic_count(), 0);

@@ -5,6 +5,7 @@ use tidelog_amqp::wire::table::Value;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_raft::metadata::ClusterVersion;
+use tidelog_testkit::memory_dir;
 
 use super::client::*;
 use super::cluster::Cluster;
@@ -147,7 +148,7 @@ async fn a_virtual_host_grants_nothing_of_other_protocols_and_yields_to_a_denial
 #[tokio::test]
 async fn without_automatic_creation_an_unknown_virtual_host_is_refused() {
     let configs = [("amqp_auto_create_virtual_hosts", "false")];
-    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &configs).await;
+    let cluster = Cluster::start_in(memory_dir(), 1, &configs).await;
     assert_eq!(open(&cluster, "", "shpo").await.err(), Some(530));
     cluster.client(1).await.close().await;
 }

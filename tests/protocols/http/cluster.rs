@@ -3,6 +3,7 @@
 use tempfile::TempDir;
 use tidelog_client::{Client, Credentials, NewTopic, Queue};
 use tidelog_server::{Broker, TestCluster};
+use tidelog_testkit::memory_dir;
 
 use super::client::Caller;
 use crate::brokers::start_cluster_in;
@@ -17,7 +18,7 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Returns an open cluster, and a caller of broker 1.
     pub(super) async fn start(count: u32, configs: &[(&str, &str)]) -> (Self, Caller) {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = memory_dir();
         let brokers = start_cluster_in(dir.path(), count, configs).await;
         let cluster = Self { native: Client::connect(brokers.bootstrap()).await.unwrap(), brokers, _dir: dir };
         cluster.create(NewTopic::new("t").partitions(count)).await;
@@ -27,7 +28,7 @@ impl Cluster {
 
     /// Returns a cluster with logins, and the callers `admin` and `ana`. Both may use all topics and queues.
     pub(super) async fn secured(count: u32) -> (Self, Caller, Caller) {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = memory_dir();
         let (brokers, tokens) = TestCluster::secured(dir.path(), count).await;
         let native = Client::builder(brokers.bootstrap()).credentials(Credentials::token(&tokens[0]));
         let cluster = Self { native: native.connect().await.unwrap(), brokers, _dir: dir };

@@ -7,6 +7,7 @@ use tempfile::TempDir;
 use tidelog_kafka::codec::{Api, Reader, Records, Wire as _, Writer, create_topics, fetch, produce};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord};
 use tidelog_server::{Broker, Platform};
+use tidelog_testkit::memory_dir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -16,7 +17,7 @@ use crate::brokers::start_broker;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) async fn start(configs: &[(&str, &str)]) -> (Broker, TempDir) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     // Tests open connections before they use them, which can take long on a busy machine.
     let configs = [&[("handshake_timeout_ms", "60000")], configs].concat();
     (start_broker(&Platform::default(), dir.path(), &configs).await, dir)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tidelog_kafka::codec::{alter_configs, create_topics, describe_configs, incremental_alter_configs};
 use tidelog_proto::batch::{BatchBuilder, Compression, NewRecord, RecordHeader};
 use tidelog_raft::metadata::TopicConfigKey;
+use tidelog_testkit::memory_dir;
 
 use super::client::{Client, create, errors, produce, start};
 
@@ -289,7 +290,7 @@ async fn the_configs_of_tiered_storage_take_effect_only_with_a_store() {
     assert_eq!(values(&mut client).await["segment.ms"], "604800000");
     broker.stop().await.unwrap();
 
-    let store = tempfile::tempdir().unwrap();
+    let store = memory_dir();
     let configs = [("data_dir", dir.path().to_str().unwrap()), ("tier_url", store.path().to_str().unwrap())];
     let (broker, _unused) = start(&configs).await;
     let mut client = Client::of(&broker).await;

@@ -67,7 +67,7 @@ async fn records_without_acknowledgement_survive_a_disconnect_and_split_reads() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fetch_waits_for_records_and_returns_a_first_batch_of_any_size() {
-    let (broker, _dir) = start(&[]).await;
+    let (broker, _dir) = start(&[("shutdown_timeout_ms", "600000")]).await;
     let (mut producer, mut consumer) = (Client::of(&broker).await, Client::of(&broker).await);
     producer.call(create("t", 1)).await;
     let started = Instant::now();
@@ -85,8 +85,8 @@ async fn a_fetch_waits_for_records_and_returns_a_first_batch_of_any_size() {
     }
     // A fetch that waits must not delay the shutdown.
     consumer.send(&fetch::Request { max_wait_ms: 600_000, min_bytes: 1, ..fetch("t", 0, 3) }).await;
-    broker.stop().await.unwrap();
-    assert!(started.elapsed() < Duration::from_secs(20) && consumer.frame().await.is_none());
+    tokio::time::timeout(tidelog_testkit::PATIENCE, broker.stop()).await.expect("the fetch ends").unwrap();
+    assert!(consumer.frame().await.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,6 +9,7 @@ use tidelog_client::{BrokerId, NewTopic, Position};
 use tidelog_raft::metadata::ClusterVersion;
 use tidelog_raft::tier::Manifest;
 use tidelog_server::Broker;
+use tidelog_testkit::memory_dir;
 
 use super::cluster::{CONFIGS, Cluster, files, local_start, tiered};
 use super::readers::{by_grpc, by_kafka, kafka_offset};
@@ -29,7 +30,7 @@ async fn join(cluster: &Cluster, store: Option<&Path>) -> (Broker, TempDir) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn private_directories_do_not_pass_as_a_shared_store() {
-    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[]).await;
+    let cluster = Cluster::start_in(memory_dir(), 1, &[]).await;
     let (second, _dir) = join(&cluster, Some(&cluster.dir.path().join("private"))).await;
     cluster.wait_for_stores(2).await;
     let admin = cluster.native.admin();
@@ -55,7 +56,7 @@ async fn a_broker_without_a_store_gets_no_tiered_replica() {
 
 #[tokio::test]
 async fn nothing_is_uploaded_before_the_upgrade_or_because_of_it() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     format_cluster(dir.path(), ClusterVersion::THIRD).await;
     let cluster = Cluster::start_in(dir, 1, &[("topic.segment_bytes", "4096")]).await;
     let admin = cluster.native.admin();

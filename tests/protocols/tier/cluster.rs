@@ -10,6 +10,7 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::ids::{PartitionId, TopicName};
 use tidelog_raft::metadata::{Home, MetadataState};
 use tidelog_server::{Broker, TestCluster};
+use tidelog_testkit::memory_dir;
 
 use crate::brokers::start_cluster_in;
 use crate::users::until;
@@ -32,7 +33,7 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts brokers with the tiered topic `t`, which has one partition and a replica on each.
     pub(super) async fn start(count: u32) -> Self {
-        let cluster = Self::start_in(tempfile::tempdir().unwrap(), count, &[]).await;
+        let cluster = Self::start_in(memory_dir(), count, &[]).await;
         cluster.wait_for_stores(count).await;
         cluster.native.admin().create_topic(tiered("t").replication_factor(count)).await.unwrap();
         cluster

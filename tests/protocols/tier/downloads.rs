@@ -6,6 +6,7 @@ use tidelog_kafka::codec::fetch;
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::batch::RecordBatch;
 use tidelog_proto::ids::{PartitionId, TopicName};
+use tidelog_testkit::memory_dir;
 
 use super::cluster::Cluster;
 use crate::http::client::soon;
@@ -25,7 +26,7 @@ const RECORDS: u32 = 30;
 async fn cold_topic(cache_bytes: &str, partitions: u32, records: u32) -> Cluster {
     // Frequent saves and renewals of the lease would count as requests of the replay.
     let configs = [("tier_cache_bytes", cache_bytes), ("tier_save_interval_ms", "60000")];
-    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &configs).await;
+    let cluster = Cluster::start_in(memory_dir(), 1, &configs).await;
     cluster.wait_for_stores(1).await;
     let admin = cluster.native.admin();
     admin.create_topic(NewTopic::new("t").partitions(partitions).config("retention_ms", "none")).await.unwrap();

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tidelog_amqp::wire::method::Method;
 use tidelog_broker::tier::monitor::findings;
 use tidelog_client::{Job, Queue, QueueConsumer, QueueStart, RecordAction, RecordSelection, RecordState};
+use tidelog_testkit::memory_dir;
 
 use super::cluster::{Cluster, number, record, value};
 use super::readers::by_amqp;
@@ -208,7 +209,7 @@ async fn missing_objects_use_up_no_hold() {
 
 #[tokio::test]
 async fn a_requeued_amqp_message_keeps_no_backlog_on_the_disk() {
-    let mut cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[]).await;
+    let mut cluster = Cluster::start_in(memory_dir(), 1, &[]).await;
     cluster.wait_for_stores(1).await;
     let mut client = amqp::Client::log_in(cluster.broker(1), "").await.unwrap();
     client.run(&[amqp::queue("t", "", &[])]).await;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use opentelemetry::trace::{FutureExt as _, Span as _, TraceContextExt as _, Tracer as _};
 use opentelemetry::{Context, global};
@@ -14,9 +13,10 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::trace::{SdkTracerProvider, SpanData, SpanExporter};
 use tidelog_client::{Client, NewTopic, Record, RecordRef, TraceContext};
+use tidelog_testkit::memory_dir;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
@@ -34,6 +34,7 @@ struct Collector {
 
 struct Taking(mpsc::UnboundedSender<Span>);
 
+#[tonic::async_trait]
 impl TraceService for Taking {
     async fn export(
         &self,
@@ -101,7 +102,7 @@ fn text<'a>(attributes: &'a [KeyValue], key: &str) -> &'a str {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trace_follows_a_record_from_the_producer_to_the_commit() {
     let mut collector = Collector::start();
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = memory_dir();
     let cluster = start_cluster_in(dir.path(), 3, &[("otlp_endpoint", &collector.address)]).await;
     let client = Client::connect(&cluster.bootstrap()).await.expect("the broker responds");
     client.admin().create_topic(NewTopic::new("t").partitions(1)).await.expect("it is new");
@@ -170,17 +171,21 @@ async fn a_trace_follows_a_record_from_the_producer_to_the_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unresponsive_collector_does_not_delay_records() {
+async fn an_unresponsive_collector_blocks_neither_records_nor_the_shutdown() {
     // This collector accepts connections, but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = silent.local_addr().expect("a bound port").to_string();
     let running = Running::start(&[("otlp_endpoint", &address)]).await;
     let client = running.client().await;
     create(&client, "t", 1).await;
-    let began = Instant::now();
     let record = || Record::to("t").value("v").trace(TraceContext::parse(CONTEXT).expect("a valid context"));
-    send(&client, (0..100).map(|_| record())).await;
-    drop(client);
-    running.stop().await;
-    assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
+    // A broker that waited for the collector would take 5 s for each of these.
+    let one_by_one = async {
+        for _ in 0..100 {
+            send(&client, std::iter::once(record())).await;
+        }
+        drop(client);
+        running.stop().await;
+    };
+    tokio::time::timeout(tidelog_testkit::PATIENCE, one_by_one).await.expect("no record waits for the collector");
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_client::{Client, NewTopic, Position, Producer, QueueConsumer, Record, Transaction, TransactionalProducer};
 use tidelog_server::{Removal, TestCluster};
+use tidelog_testkit::memory_dir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -220,7 +221,7 @@ async fn use_everything(client: &Client) -> Producer {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_documented_metric_is_exported_and_changes() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = memory_dir();
     let store = dir.path().join("store").display().to_string();
     let configs = [("tier_url", store.as_str()), ("cleanup_interval_ms", "200"), ("alert_after_ms", "1000")];
     let mut cluster = start_cluster_in(dir.path(), 3, &configs).await;

@@ -8,6 +8,7 @@ use std::path::Path;
 use serde_json::Value;
 use tidelog_client::{Admin, Client, Credentials, Effect, Grantee, Name, NewToken, Rule};
 use tidelog_prove::until;
+use tidelog_testkit::memory_dir;
 
 use crate::running::{Running, read_all};
 
@@ -40,7 +41,7 @@ pub(super) fn write_private(path: &Path, text: &str) {
 
 impl Secured {
     pub(super) async fn start(configs: &[(&str, &str)]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = memory_dir();
         let file = dir.path().join("password");
         write_private(&file, PASSWORD);
         let running = Running::start(&[&[("admin_password_file", file.to_str().unwrap())], configs].concat()).await;

@@ -8,6 +8,7 @@
 mod addresses;
 mod broker;
 mod cluster;
+mod memory_dir;
 mod process;
 mod serve;
 mod tools;
@@ -15,6 +16,7 @@ mod tools;
 pub use addresses::free_addresses;
 pub use broker::{Broker, Program};
 pub use cluster::Cluster;
+pub use memory_dir::memory_dir;
 pub use process::{Lines, PATIENCE, Process, pass, poll, succeed, within};
 pub use serve::{BrokerProcess, configure, serve, tidelog};
 pub use tools::{lacks_tool, not_run};

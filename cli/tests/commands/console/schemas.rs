@@ -6,7 +6,7 @@ use std::{fs, thread};
 
 use serde_json::json;
 use tempfile::TempDir;
-use tidelog_testkit::{free_addresses, poll};
+use tidelog_testkit::{free_addresses, memory_dir, poll};
 
 use super::{encoded, fetch, search};
 use crate::broker::{Broker, serve};
@@ -36,7 +36,7 @@ fn configure(dir: &TempDir, config: &str) -> String {
 }
 
 fn broker_with(config: &str) -> Broker {
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     let command = serve(&dir.path().join("data"), &format!("console_changes=true {}", configure(&dir, config)));
     let broker = Broker::start_by(command, dir);
     broker.done("topic create orders -p 1");
@@ -163,7 +163,7 @@ fn an_unreachable_registry_is_reported_and_nothing_is_written_without_it() {
 
 #[test]
 fn a_mistake_in_the_config_is_refused_with_its_place() {
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     for (config, expected) in [
         ("[registry]\nuri = 'x'", "line 2: unknown field `uri`"),
         ("registry = 'http://ada:sesame@localhost'", "line 1: write the address as url"),

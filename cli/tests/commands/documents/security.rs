@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tidelog_testkit::{Process, free_addresses, poll};
+use tidelog_testkit::{Process, free_addresses, memory_dir, poll};
 
 use super::{User, commands, document, examples, shell_lines, tutorial};
 use crate::shell::Run;
@@ -62,7 +62,7 @@ fn admin(home: &TempDir) -> User<'_> {
 
 #[test]
 fn every_command_of_the_security_manual_works() {
-    let home = TempDir::new().unwrap();
+    let home = memory_dir();
     let mut user = admin(&home);
     tutorial::follow(&user, "docs/operate/security.md");
 
@@ -75,7 +75,7 @@ fn every_command_of_the_security_manual_works() {
 #[test]
 #[ignore = "slow; `just slow` runs it"]
 fn every_example_about_security_works() {
-    let (home, mut found) = (TempDir::new().unwrap(), Vec::new());
+    let (home, mut found) = (memory_dir(), Vec::new());
     let mut user = admin(&home);
     for name in ["root --role admin", "ana"] {
         user.follow(&format!("tidelog user create {name} --password-stdin < password.txt"));
@@ -144,7 +144,7 @@ fn numbers(text: &str) -> Vec<u64> {
 fn an_open_cluster_is_secured_under_load_and_a_lost_password_is_replaced() {
     const ALL: &str = "10.0.0.1:7420,10.0.0.2:7420,10.0.0.3:7420";
     const HEALTHY: &str = "tidelog cluster health --exit-when-healthy --timeout 60";
-    let home = TempDir::new().unwrap();
+    let home = memory_dir();
     let documented = (1..=3).map(|host| format!("10.0.0.{host}:7420"));
     let mut user = User::new(home.path(), documented.zip(free_addresses::<3>()).collect());
     let serve = |id| format!("tidelog serve --node-id {id} --data-dir /var/lib/tidelog --listen 10.0.0.{id}:7420");

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tidelog_testkit::poll;
+use tidelog_testkit::{memory_dir, poll};
 
 use super::{Sources, await_problem, promote, two_clusters};
 use crate::broker::{Broker, serve};
@@ -267,7 +267,7 @@ fn promoted_standby(configs: &str) -> Broker {
     let sources = Sources::new();
     let source = sources.start("a");
     import(&source, &subscribers(&["jobs"]), "");
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     let mut command = serve(&dir.path().join("data"), &format!("{} {configs}", sources.config()));
     command.stderr(fs::File::create(dir.path().join("log")).unwrap());
     let target = Broker::start_by(command, dir);

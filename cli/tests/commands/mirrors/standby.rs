@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 use serde_json::json;
-use tidelog_testkit::poll;
+use tidelog_testkit::{memory_dir, poll};
 
 use super::amqp::{BASIC_ACK, TO_ALL, await_answer, import, publish, subscribers};
 use super::{await_end, await_problem, described, promote, two_clusters};
@@ -176,7 +176,7 @@ fn a_deleted_queue_stays_until_the_other_queues_are_copied() {
 fn a_source_from_an_old_snapshot_makes_the_standby_delete_nothing() {
     let (sources, source, target) = two_clusters();
     import(&source, &subscribers(&["early"]), "");
-    let snapshot = tempfile::tempdir().unwrap();
+    let snapshot = memory_dir();
     let (_, dir) = source.end(Signal::TERM);
     copy_dir(&dir.path().join("data"), &snapshot.path().join("data"));
     let source = sources.start_in("a", dir);
@@ -214,7 +214,7 @@ fn a_copy_with_messages_that_the_source_has_lost_outlasts_the_deletion_of_its_qu
     let (sources, source, target) = two_clusters();
     import(&source, &subscribers(&["pay"]), "");
     source.done("produce pay -v old");
-    let snapshot = tempfile::tempdir().unwrap();
+    let snapshot = memory_dir();
     let (_, dir) = source.end(Signal::TERM);
     copy_dir(&dir.path().join("data"), &snapshot.path().join("data"));
     let source = sources.start_in("a", dir);

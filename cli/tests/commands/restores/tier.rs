@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
-use tidelog_testkit::poll;
+use tidelog_testkit::{memory_dir, poll};
 
 use crate::broker::{Broker, serve};
 use crate::http::get;
@@ -21,7 +21,7 @@ struct Store(TempDir);
 
 impl Store {
     fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
+        Self(memory_dir())
     }
 
     /// Starts a new cluster, and waits until it can tier topics.

@@ -5,8 +5,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
-use tidelog_testkit::poll;
+use tidelog_testkit::{memory_dir, poll};
 
 use super::{PASSWORD, secured, secured_in, token};
 use crate::broker::Broker;
@@ -142,7 +141,7 @@ fn connections_without_a_login_give_way() {
 #[test]
 fn reset_admin_needs_only_the_data_directory() {
     for configs in ["tls=required", "tls=off"] {
-        let broker = secured_in(TempDir::new().unwrap(), configs);
+        let broker = secured_in(memory_dir(), configs);
         // Without this file, the command would call the default address.
         poll("the address is recorded", || fs::metadata(broker.path("data/brokers")).ok());
         let line = format!("user reset-admin --password-stdin --data-dir {}", broker.path("data"));

@@ -8,8 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tempfile::TempDir;
-use tidelog_testkit::{Process, free_addresses, lacks_tool, poll};
+use tidelog_testkit::{Process, free_addresses, lacks_tool, memory_dir, poll};
 
 use super::{logged_in, private, secured_in};
 use crate::broker::{Broker, serve};
@@ -40,7 +39,7 @@ fn certificates_are_replaced_while_a_client_produces() {
     if lacks_openssl() {
         return;
     }
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     issue(dir.path(), ("old", "broker"), "rsa:2048", "IP:127.0.0.1");
     let configs = "tls=required tls_cert_file=DIR/broker.pem tls_key_file=DIR/broker.key alert_after_ms=1000";
     let broker = secured_in(dir, configs);
@@ -81,7 +80,7 @@ fn a_client_certificate_identifies_the_user_with_its_name() {
     if lacks_openssl() {
         return;
     }
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     issue(dir.path(), ("clients", "billing"), EC, "DNS:Billing.example.org");
     issue(dir.path(), ("strangers", "forged"), EC, "DNS:billing.example.org");
     let broker = secured_in(dir, "tls=required tls_client_ca_file=DIR/clients.pem");
@@ -114,7 +113,7 @@ fn a_client_certificate_identifies_the_user_with_its_subject() {
     if lacks_openssl() {
         return;
     }
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     issue(dir.path(), ("clients", "app"), EC, "DNS:unused");
     let request = "openssl req -new -key app.key -utf8 -subj '/O=Müller, Inc./OU=shop/CN=billing/emailAddress=a@b'";
     let sign = "openssl x509 -req -days 9 -CA clients.pem -CAkey clients.key -extfile usage -out app.pem";
@@ -140,7 +139,7 @@ fn a_client_certificate_identifies_the_user_with_its_subject() {
 fn the_broker_s_own_certificate_covers_its_extra_listeners() {
     let [address] = free_addresses();
     let outside = address.replace("127.0.0.1", "127.0.0.2");
-    let broker = secured_in(TempDir::new().unwrap(), &format!("tls=required extra_listen=outside={outside}"));
+    let broker = secured_in(memory_dir(), &format!("tls=required extra_listen=outside={outside}"));
     let ca = broker.file("ca.pem", crate::shell::run(&format!("cluster ca --data-dir {}", broker.path("data"))).stdout);
     let admin = logged_in(Shell::with(&format!("bootstrap={outside} ca_file={ca}")).in_home(broker.dir.path()));
     admin.done("topic create orders -p 1");
@@ -156,7 +155,7 @@ fn a_client_is_served_only_while_its_current_certificate_is_trusted() {
     if lacks_openssl() {
         return;
     }
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     issue(dir.path(), ("clients", "billing"), EC, "DNS:billing");
     issue(dir.path(), ("next", "renewed"), EC, "DNS:billing");
     let broker = secured_in(dir, "tls=optional tls_client_ca_file=DIR/clients.pem");
@@ -190,7 +189,7 @@ fn the_alert_names_the_certificate_that_expires_first() {
     for (file, expected) in
         [("broker", "certificate 2 in tls_cert_file"), ("ca", "certificate 2 in tls_client_ca_file")]
     {
-        let dir = TempDir::new().unwrap();
+        let dir = memory_dir();
         issue(dir.path(), ("ca", "broker"), EC, "IP:127.0.0.1");
         sh(dir.path(), &format!("openssl req -x509 -key ca.key -subj /CN=short -days 3 >> {file}.pem"));
         let files = "tls_cert_file=DIR/broker.pem tls_key_file=DIR/broker.key tls_client_ca_file=DIR/ca.pem";
@@ -205,7 +204,7 @@ fn config_check_reads_the_files_that_a_start_reads() {
     if lacks_openssl() {
         return;
     }
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     issue(dir.path(), ("ca", "good"), EC, "IP:127.0.0.1");
     issue(dir.path(), ("ca", "large"), &EC.replace("256", "521"), "IP:127.0.0.1");
     // OpenSSL has `-x509v1` since 3.2. Before that, a certificate without extensions has version 1.
@@ -255,7 +254,7 @@ fn jwts_are_checked_with_keys_from_an_https_address() {
     if lacks_openssl() {
         return;
     }
-    let (dir, [issuer]) = (TempDir::new().unwrap(), free_addresses());
+    let (dir, [issuer]) = (memory_dir(), free_addresses());
     let path = &dir.path().to_owned();
     issue(path, ("ca", "rsa"), "rsa:2048", "IP:127.0.0.1");
     issue(path, ("ca", "ec"), EC, "IP:127.0.0.1");
@@ -301,7 +300,7 @@ fn keys_are_fetched_through_the_proxy_that_the_environment_names() {
         let listener = std::net::TcpListener::bind("127.0.0.2:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
-        let dir = TempDir::new().unwrap();
+        let dir = memory_dir();
         issue(dir.path(), ("ca", "ec"), EC, "IP:127.0.0.2");
         let password = private(dir.path(), "password", super::PASSWORD);
         let configs =
@@ -319,7 +318,7 @@ fn keys_are_fetched_through_the_proxy_that_the_environment_names() {
 
 /// Starts a broker that accepts the JWTs of `ec.key`, and returns it with the shell of its admin.
 fn with_issuer() -> (Broker, Shell) {
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     issue(dir.path(), ("ca", "ec"), EC, "IP:127.0.0.1");
     let public = sh(dir.path(), "openssl pkey -in ec.key -pubout -outform DER");
     let [x, y] = [&public[27..59], &public[59..]].map(|number| BASE64.encode(number));
@@ -340,7 +339,7 @@ fn each_issuer_has_its_own_keys_subjects_and_roles() {
     if lacks_openssl() {
         return;
     }
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     for name in ["first", "ci"] {
         let path = &dir.path().join(name);
         std::fs::create_dir(path).unwrap();
@@ -476,7 +475,7 @@ fn a_queue_has_the_roles_of_a_linked_subject_only_while_the_link_lasts() {
 /// SIGHUP killed a broker without TLS, and systemd left it down.
 #[test]
 fn a_broker_with_nothing_to_reload_survives_sighup() {
-    let broker = secured_in(TempDir::new().unwrap(), "log=info");
+    let broker = secured_in(memory_dir(), "log=info");
     broker.signal(Signal::HUP);
     poll("the signal is logged", || sh(broker.dir.path(), "grep 'nothing to reload' log || true").first().map(drop));
     assert_eq!(broker.end(Signal::TERM).0, 0);

@@ -8,7 +8,7 @@ use std::{fs, thread};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tidelog_testkit::{Process, free_addresses, poll};
+use tidelog_testkit::{Process, free_addresses, memory_dir, poll};
 
 use super::{private, secured, token};
 use crate::broker::{Broker, serve};
@@ -18,7 +18,7 @@ use crate::shell::Run;
 #[test]
 fn a_broker_joins_only_with_the_secret_or_a_token_of_its_own() {
     let ((first, admin), (_other, other_admin)) = (secured(""), secured(""));
-    let (dir, join) = (TempDir::new().unwrap(), format!("join={}", first.address));
+    let (dir, join) = (memory_dir(), format!("join={}", first.address));
     let file = |name, text: String| private(dir.path(), name, text);
     let start = |name, configs: &str| serve(&dir.path().join(name), &format!("{join} {configs}"));
     let refused = |name, configs: &str, message| Run::of(&mut start(name, configs)).is_refused(message);
@@ -29,11 +29,11 @@ fn a_broker_joins_only_with_the_secret_or_a_token_of_its_own() {
     refused("c", &format!("node_id=2 {foreign}"), "not of this cluster");
     assert_eq!(admin.json("cluster members", "member").len(), 1);
 
-    let second = Broker::start_by(start("d", &format!("node_id=2 {token}")), TempDir::new().unwrap());
+    let second = Broker::start_by(start("d", &format!("node_id=2 {token}")), memory_dir());
     refused("e", &format!("node_id=3 {token}"), "join token");
     second.refuses("topic list", "tidelog login");
     let copied = format!("node_id=3 cluster_secret_file={}", first.path("data/cluster.key"));
-    let _third = Broker::start_by(start("f", &copied), TempDir::new().unwrap());
+    let _third = Broker::start_by(start("f", &copied), memory_dir());
     admin.done("topic create orders -r 3");
     admin.done("produce orders --value replicated");
 }
@@ -70,7 +70,7 @@ fn a_restarted_broker_without_a_majority_serves_its_metrics() {
     let others = [2, 3].map(|id| {
         let configs =
             format!("node_id={id} join={} cluster_secret_file={}", first.address, first.path("data/cluster.key"));
-        let dir = TempDir::new().unwrap();
+        let dir = memory_dir();
         Broker::start_by(serve(&dir.path().join("data"), &configs), dir)
     });
     poll("all vote", || {
@@ -113,7 +113,7 @@ fn a_broker_authenticates_only_at_the_advertised_address() {
             });
         }
     });
-    let dir = TempDir::new().unwrap();
+    let dir = memory_dir();
     let configs = format!("node_id=2 join={join} cluster_secret_file={}", first.path("data/cluster.key"));
     let _second = Broker::start_by(serve(&dir.path().join("data"), &configs), dir);
     admin.done("topic create orders -r 2");

@@ -1,6 +1,6 @@
 //! A mirror logs in at its source, and works here with the permissions of its owner.
 
-use tidelog_testkit::poll;
+use tidelog_testkit::{memory_dir, poll};
 
 use super::{logged_in, private, secured, secured_in, token};
 use crate::mirrors::{Sources, await_end, await_problem, promote};
@@ -9,7 +9,7 @@ use crate::mirrors::{Sources, await_end, await_problem, promote};
 fn a_mirror_needs_only_read_access_at_its_source_and_waits_while_either_side_refuses() {
     const SECRET: &str = "the-password-of-the-mirror";
     let sources = Sources::new();
-    let source = secured_in(tempfile::tempdir().unwrap(), "tls=optional");
+    let source = secured_in(memory_dir(), "tls=optional");
     let there = logged_in(source.shell(""));
     assert_eq!(there.run_with_input("user create copier --password-stdin", SECRET).code, 0);
     for line in ["read topic:*", "describe-configs topic:*", "describe group:*"] {
@@ -112,7 +112,7 @@ fn a_queue_that_the_source_hides_stays_and_one_that_it_deletes_goes() {
 fn a_standby_lets_in_exactly_the_callers_of_its_source() {
     const SECRET: &str = "the-password-of-the-mirror";
     let sources = Sources::new();
-    let source = secured_in(tempfile::tempdir().unwrap(), "tls=optional");
+    let source = secured_in(memory_dir(), "tls=optional");
     let there = logged_in(source.shell(""));
     assert_eq!(there.run_with_input("user create copier --password-stdin", SECRET).code, 0);
     for line in ["read topic:* topic:__amqp", "describe-configs topic:* cluster"] {

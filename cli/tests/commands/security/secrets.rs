@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use rustix::process::Signal;
-use tidelog_testkit::free_addresses;
+use tidelog_testkit::{free_addresses, memory_dir};
 
 use super::{PASSWORD, private, secured, token};
 use crate::broker::{Broker, serve};
@@ -102,7 +102,7 @@ fn copies_of_records_are_readable_only_by_their_owner() {
 
 #[test]
 fn an_unusable_password_file_creates_no_cluster() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     let start = |configs: &str| Run::of(&mut serve(&dir.path().join("data"), configs));
     let (short, readable) = (private(dir.path(), "short", "short"), private(dir.path(), "readable", PASSWORD));
     fs::set_permissions(&readable, fs::Permissions::from_mode(0o644)).unwrap();

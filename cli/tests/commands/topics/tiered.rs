@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 use tempfile::TempDir;
-use tidelog_testkit::{PATIENCE, within};
+use tidelog_testkit::{PATIENCE, memory_dir, within};
 
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
@@ -12,7 +12,7 @@ use crate::http::get;
 
 /// Starts a broker whose topic `t` has these lines only in the store.
 fn with_cold(lines: &str) -> (Broker, TempDir) {
-    let store = tempfile::tempdir().unwrap();
+    let store = memory_dir();
     let broker = Broker::with(&format!("tier_url={} cleanup_interval_ms=100", store.path().display()));
     let create = "topic create t --tiered -c segment_ms=100 -c local_retention_ms=0";
     within(PATIENCE, || (broker.run(create).code == 0).then_some(())).unwrap();
@@ -74,7 +74,7 @@ fn a_local_cluster_shares_a_store_and_purges_it() {
 
 #[test]
 fn a_local_cluster_uses_and_keeps_the_store_of_its_config_file() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     let config = dir.path().join("broker.toml");
     fs::write(&config, format!("tier_url = '{}/own'", dir.path().display())).unwrap();
     let cluster = DevCluster::up_with(1, &format!("config={}", config.display()));

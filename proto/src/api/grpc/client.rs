@@ -19,7 +19,8 @@ use super::codec::{BytesCodec, Untyped, decode};
 /// What carries the calls of a client, such as tonic's `Channel`.
 pub trait Transport: GrpcService<Body, ResponseBody: Send + 'static + http_body::Body<Error: Into<StdError>>> {}
 
-impl<T> Transport for T where T: GrpcService<Body, ResponseBody: Send + 'static + http_body::Body<Error: Into<StdError>>> {}
+impl<T> Transport for T where T: GrpcService<Body, ResponseBody: Send + 'static + http_body::Body<Error: Into<StdError>>>
+{}
 
 /// A unary method with requests of type `Q` and responses of type `R`. The module of each client has a constant for
 /// each of its unary methods.

@@ -414,6 +414,20 @@ impl Session {
 mod tests {
     use super::*;
 
+    #[test]
+    fn silent_member_expires_at_its_session_timeout_not_at_its_rebalance_timeout() {
+        let group_id = GroupId::new("g").unwrap();
+        let member_id = MemberId::new("m").unwrap();
+        let member = Member { session_timeout_ms: 10_000, rebalance_timeout_ms: 60_000, ..Member::of([]) };
+        let start = Instant::now();
+        let after = |seconds| start + Duration::from_secs(seconds);
+        let mut sessions = Sessions::new([(&group_id, &member_id, &member)].into_iter(), start);
+        sessions.session(&group_id, &member_id).unwrap().asked = Some(start);
+
+        assert_eq!(sessions.expired(&group_id, after(9)), []);
+        assert_eq!(sessions.expired(&group_id, after(10)), [member_id]);
+    }
+
     /// Regression test: the end of the request was ignored like a heartbeat, so the session never expired.
     #[test]
     fn session_expires_if_its_rebalance_timeout_passes_during_a_request() {

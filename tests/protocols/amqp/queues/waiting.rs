@@ -11,6 +11,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::ids::{Offset, TopicName};
 use tidelog_raft::ReplicatedLog as _;
+use tidelog_testkit::memory_dir;
 
 use crate::amqp::client::*;
 use crate::amqp::cluster::{Cluster, named};
@@ -120,7 +121,7 @@ async fn a_single_active_consumer_that_hangs_gives_way() {
 
 #[tokio::test]
 async fn a_full_disk_drops_acknowledged_messages_and_blocks_publishers_without_a_loss() {
-    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[("cleanup_interval_ms", "1000")]).await;
+    let cluster = Cluster::start_in(memory_dir(), 1, &[("cleanup_interval_ms", "1000")]).await;
     let mut client = cluster.client(1).await;
     cluster.create_native("native", "native").await;
     for name in ["native", "q"] {
@@ -168,7 +169,7 @@ async fn a_broker_that_is_cut_off_sends_consumers_and_confirming_publishers_away
 
 #[tokio::test]
 async fn a_full_disk_takes_dead_letters_and_frees_their_queue() {
-    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &[("cleanup_interval_ms", "1000")]).await;
+    let cluster = Cluster::start_in(memory_dir(), 1, &[("cleanup_interval_ms", "1000")]).await;
     let mut client = cluster.client(1).await;
     let to_fanout = [("x-dead-letter-exchange", Value::of_text("amq.fanout"))];
     client.run(&[queue("q", "", &to_fanout), queue("dead", "", &[]), bind("dead", "amq.fanout", "")]).await;
@@ -186,7 +187,7 @@ async fn a_full_disk_takes_dead_letters_and_frees_their_queue() {
 #[tokio::test]
 async fn a_disk_that_is_only_low_keeps_acknowledged_messages() {
     let configs = [("cleanup_interval_ms", "1000"), ("disk_reserve_bytes", "1000000")];
-    let cluster = Cluster::start_in(tempfile::tempdir().unwrap(), 1, &configs).await;
+    let cluster = Cluster::start_in(memory_dir(), 1, &configs).await;
     let mut client = cluster.client(1).await;
     client.run(&[queue("q", "", &[]), queue("brief", "", &[])]).await;
     client.publish("", "q", "m").await;

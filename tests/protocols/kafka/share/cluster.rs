@@ -3,6 +3,7 @@
 use tidelog_client::BrokerId;
 use tidelog_kafka::codec::{Api as _, api_versions, share_fetch};
 use tidelog_raft::metadata::ClusterVersion;
+use tidelog_testkit::memory_dir;
 
 use super::worker::*;
 use crate::amqp::cluster::format_cluster;
@@ -69,7 +70,7 @@ async fn a_transfer_answers_a_waiting_fetch_and_repeats_no_accepted_record() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn share_groups_wait_for_the_cluster_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     format_cluster(dir.path(), ClusterVersion::THIRD).await;
     let cluster = start_cluster_in(dir.path(), 1, &[]).await;
     let broker = cluster.broker(1).unwrap();

@@ -9,6 +9,7 @@ use tidelog_proto::api::v1;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{ClusterVersion, MetadataCommand};
 use tidelog_raft::{Host, HostConfig};
+use tidelog_testkit::memory_dir;
 
 use super::plain::{Plain, batch, code};
 use super::steps::{HOUR, begin, committed, producer, record, stable, uncommitted, until};
@@ -95,7 +96,7 @@ async fn a_transaction_with_five_thousand_partitions_is_aborted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_and_conditional_appends_wait_for_the_cluster_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = memory_dir();
     let (environment, data) = (Arc::new(RealEnvironment::new()), dir.path().join("broker-1"));
     std::fs::create_dir(&data).unwrap();
     let host = Host::open(environment, &data, BrokerId::new(1), HostConfig::default()).unwrap();
