@@ -1,36 +1,21 @@
-//! The commands of `tidelog`. Related commands share a folder.
+//! The commands of `tidelog`. This crate has those that run brokers, and backups; `tidelog-transfer` and
+//! `tidelog-admin` have the others.
 
-pub(crate) mod amqp;
 pub(crate) mod backup;
-pub(crate) mod bench;
 pub(crate) mod broker;
-pub(crate) mod cluster;
-pub(crate) mod consume;
-pub(crate) mod context;
-pub(crate) mod definitions;
 pub(crate) mod demo;
 pub(crate) mod dev;
-pub(crate) mod differences;
-pub(crate) mod group;
-pub(crate) mod log;
-pub(crate) mod mirror;
-pub(crate) mod monitoring;
-pub(crate) mod produce;
-pub(crate) mod queue;
-pub(crate) mod replay;
-pub(crate) mod route;
-pub(crate) mod security;
 pub(crate) mod shell;
-pub(crate) mod tier;
-pub(crate) mod topic;
-pub(crate) mod transaction;
 
 use clap::Subcommand;
-
-use crate::error::CommandError;
-use crate::options::{Options, Outcome};
-use crate::session::Connection;
-use crate::terminal::warnings::show_client_warnings;
+use tidelog_admin::{
+    amqp, cluster, context, definitions, group, log, mirror, monitoring, security, tier, topic, transaction,
+};
+use tidelog_command::error::CommandError;
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::Connection;
+use tidelog_command::terminal::warnings::show_client_warnings;
+use tidelog_transfer::{bench, consume, produce, queue, replay, route};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {

@@ -1,27 +1,16 @@
 //! The commands of `tidelog`.
 //!
-//! - `commands`: one file or folder for each; `flags`, `help`, `options`, `session`, `terminal`, `error`: what they share
+//! Its parts are the crates in the folders beside `src`, so that they compile beside the broker:
+//!
+//! - `transfer`, `admin`: the commands that move records, and those that manage a cluster; `command`: what they share
 //! - `records`: reads, writes and copies records in the formats of users; `schemas`: Avro and Protobuf
-//! - `console`: the web pages of a broker; `views`: what these and the commands both show
+//! - `console`: the web pages of a broker
 
 #![forbid(unsafe_code)]
 
-mod blocked_moves;
+mod command_line;
 mod commands;
-mod console;
-mod error;
-mod flags;
 mod help;
-mod losses;
-mod options;
-mod platform;
-mod ranges;
-mod records;
-mod schemas;
-mod session;
-mod terminal;
-mod topic_configs;
-mod views;
 
 use std::ffi::OsString;
 use std::hint;
@@ -29,13 +18,14 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{Args as _, CommandFactory as _, Parser};
-use tidelog_server::config::{ConfigError, Source};
+use tidelog_broker::config::{ConfigError, Source};
+use tidelog_command::error::CommandError;
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::Connection;
+use tidelog_command::terminal::ExitStatus;
+use tidelog_records::RunError;
 
 use commands::Command;
-use error::CommandError;
-use options::{Options, Outcome};
-use records::RunError;
-use terminal::ExitStatus;
 
 /// Partitioned, replicated commit log with durable acknowledgements.
 #[derive(Debug, Parser)]
@@ -51,9 +41,9 @@ impl Cli {
     /// Parses a command line. Its error has a tip, if the line has the form of another tool.
     fn read(words: Vec<OsString>) -> Result<Self, clap::Error> {
         Self::try_parse_from(words.clone()).or_else(|_| {
-            let connection = session::Connection::augment_args(clap::Command::new(""));
-            let words = flags::position::reordered(&Self::command(), &connection, words);
-            Self::try_parse_from(words.clone()).map_err(|error| flags::foreign::with_equivalent(error, &words))
+            let connection = Connection::augment_args(clap::Command::new(""));
+            let words = command_line::position::reordered(&Self::command(), &connection, words);
+            Self::try_parse_from(words.clone()).map_err(|error| command_line::foreign::with_equivalent(error, &words))
         })
     }
 }
@@ -62,7 +52,7 @@ impl Cli {
 pub fn main() -> ExitCode {
     commands::shell::completions::answer_shell(Cli::command);
     keep_freed_memory();
-    tidelog_server::raise_low_descriptor_limit();
+    tidelog_broker::platform::raise_low_descriptor_limit();
     // If the command line is invalid, the process exits here with code 2.
     let cli = Cli::read(std::env::args_os().collect()).unwrap_or_else(|error| error.exit());
     let status = match cli.command.run(cli.options, Cli::command) {

@@ -12,7 +12,6 @@ use std::sync::Weak;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
-pub use tidelog_broker::config::{WebhookError, WebhookUrl};
 use tidelog_broker::gauges::gauge;
 use tidelog_broker::replicas::Node;
 

@@ -1,22 +1,19 @@
 //! The broker: starts and stops ports, services and partitions in order.
 
 pub(crate) mod advertised_address;
-pub mod disk_space;
+pub(crate) mod disk_space;
 mod extra_ports;
 pub(crate) mod local_link;
-mod object_store;
-pub mod process;
+pub(crate) mod process;
 #[cfg(test)]
 mod tests;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tidelog_amqp::HubHandle;
 use tidelog_broker::access::gate::Requirement;
 use tidelog_broker::cluster::extra_listeners;
 use tidelog_broker::cluster::in_sync::InSyncCheck;
@@ -30,32 +27,25 @@ use tidelog_broker::security::audit_topic;
 use tidelog_broker::services::Services;
 use tidelog_grpc::dial::start_error::SecurityStartError;
 use tidelog_grpc::other_brokers::Forwarder;
-use tidelog_grpc::port;
-use tidelog_grpc::services::security::SecurityService;
-use tidelog_grpc::services::trust::TrustService;
-use tidelog_kafka::KafkaServer;
-use tidelog_link::Running;
 use tidelog_port::platform::{Platform, Port};
 use tidelog_port::tls::dialer::Dialer;
-use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses, RackError};
-use tidelog_raft::peers::Connector;
+use tidelog_proto::security::scram::Verifier;
+use tidelog_raft::metadata::{Address, AddressError, ListenerAddresses};
 use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_tier::Store;
 use tokio::sync::watch;
-use tonic::service::Routes;
 
 use crate::alerts::rules::Watched;
 use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
 use crate::broker::local_link::LocalLink;
 use crate::broker::process::{BindError, Ended, PortServices, Ports, Process};
-pub use crate::offline::recover_metadata;
+use crate::protocols::{self, ProtocolState, Protocols};
 use crate::security::startup::{self, Prepared};
 use crate::security::upkeep;
 use crate::trace_exporter::Exporter;
-use crate::transport::health::Readiness;
+use crate::transport::grpc;
 use crate::transport::http::Pages;
-use crate::transport::{greeting, grpc};
 
 /// A running broker. A single broker is a complete cluster.
 ///
@@ -66,7 +56,8 @@ pub struct Broker {
     protocols: Protocols,
     node: Arc<Node>,
     services: Services,
-    hub: HubHandle,
+    #[cfg(feature = "protocols")]
+    hub: tidelog_amqp::HubHandle,
     /// Makes the broker read its certificates and keys again.
     reloads: watch::Sender<()>,
     address: SocketAddr,
@@ -77,45 +68,10 @@ pub struct Broker {
     dialer: Dialer,
 }
 
-/// The parts of a broker that translate other protocols, or call the broker as its own client.
-#[derive(Debug)]
-struct Protocols {
-    kafka: KafkaServer,
-    amqp: Running,
-    web: Running,
-    mirrors: Running,
-}
-
-impl Protocols {
-    /// Starts all protocols, and returns what the ports must serve for them.
-    fn start(
-        node: &Arc<Node>,
-        shared: &Watched,
-        connector: Connector,
-        http_address: SocketAddr,
-    ) -> (Self, (Routes, watch::Sender<Readiness>), PortServices) {
-        let queues = &shared.services.queues;
-        let routes = port::routes(node, &shared.services);
-        let signpost = Box::new(move |headers: &_| greeting::pointer(headers, Some(http_address)));
-        let (web, http_api) = tidelog_web::start(node, queues, connector.clone(), routes.clone(), signpost);
-        let (amqp, routes, management) = tidelog_amqp::start(node, queues, &shared.amqp, connector.clone(), routes);
-
-        let (routes, health) = grpc::with_tools(routes);
-        let routes = routes.add_service(SecurityService::server(Arc::clone(node)));
-        let routes = routes.add_service(TrustService::server(Arc::clone(node)));
-        let topology = Arc::new(shared.amqp.clone());
-        let (mirrors, routes) =
-            tidelog_mirror::start(node, queues, Arc::clone(&shared.mirrors), topology, connector, routes);
-        let kafka = KafkaServer::start(node, Arc::clone(queues));
-
-        let served = PortServices {
-            node: Arc::downgrade(node),
-            tls: shared.tls.clone(),
-            http_api,
-            management: Some(management),
-        };
-        (Self { kafka, amqp, web, mirrors }, (routes, health), served)
-    }
+/// What a broker tells its cluster when it joins.
+struct Joining {
+    first_admin: Option<Vec<Verifier>>,
+    extra: ListenerAddresses,
 }
 
 impl Broker {
@@ -143,72 +99,115 @@ impl Broker {
         settings: &Settings,
     ) -> BoxFuture<'_, Result<Self, BrokerError>> {
         async move {
-            let config = Arc::new(BrokerConfig::new(settings).map_err(BrokerError::Config)?);
-            for ignored in settings.ignored_variables() {
-                tracing::warn!("{ignored}");
-            }
-            if let Err(error) = BrokerConfig::check_strictly(settings) {
-                tracing::warn!("{error}; until then, a new topic is rejected unless it sets its number of partitions");
-            }
-            let mut ports = Ports::bind(&config, &machine).map_err(BrokerError::Bind)?;
-            let extra = extra_addresses(&config, &ports)?;
-            let address = ports.grpc.address().map_err(BrokerError::Io)?;
-            let http_address = ports.http.address().map_err(BrokerError::Io)?;
-            let web_address = ports.web.as_ref().map(|port| port.address()).transpose().map_err(BrokerError::Io)?;
-            let Platform { environment, connector, .. } = machine;
-            let plane = data_plane(&config, store)?;
-            let advertised = advertised_address(&config, address)?;
-            let main_port: Arc<dyn Port> = ports.grpc.into();
-            ports.grpc = Box::new(Arc::clone(&main_port));
-            let prepared = startup::prepare(&plane, &environment, connector, &advertised, main_port).await;
-            let Prepared { connector, dialer, tls, first_admin, is_founder } = prepared.map_err(BrokerError::Security)?;
-            // Cannot fail: the forwarder is set only here.
-            drop(plane.other_brokers.set(Forwarder::boxed(connector.clone())));
-            let exporter = config.otlp_endpoint.as_ref().map(|collector| {
-                let (exporter, spans) = Exporter::start(collector, config.node_id, &plane.metrics);
-                drop(plane.spans.set(spans));
-                exporter
-            });
-
-            let hub = HubHandle::default();
-            let services = Services::new(Arc::new(hub.clone()));
-            let described = settings.described();
-            let node = Node::open(environment.clone(), connector.clone(), plane.clone(), advertised, described, is_founder, services.clone());
-            let node = node.await.map_err(BrokerError::Start)?;
-            disk_space::check(&environment, &plane).await;
-
-            let watched = Watched { services: services.clone(), amqp: hub.clone(), mirrors: Arc::default(), tls };
-            let (protocols, routes, served) = Protocols::start(&node, &watched, connector, http_address);
-            let reloads = watch::Sender::default();
-            spawn_tasks(&node, watched, reloads.clone());
-
-            // Start serving before joining: other brokers must be able to reach this one for it to join the cluster.
-            let named = std::mem::take(&mut ports.extra);
-            ports.grpc = extra_ports::joined(&node, ports.grpc, ports.web.take(), named, &extra);
-            let process = Process::start_with(ports, routes, served, plane, environment);
-            let broker = Self { process, protocols, node, services, hub, reloads, address, http_address, web_address, exporter, dialer };
-            let joined = tokio::select! {
-                joined = broker.node.join_or_found(broker.services.clone(), first_admin) => joined,
-                () = broker.failed() => Err(broker.node.supervisor().panic().map_or(StartError::Stopped, StartError::Panic)),
-            };
-            if let Err(error) = joined {
-                // Ignore a failure of the shutdown, and report why the start failed.
-                drop(broker.stop().await);
-                return Err(BrokerError::Start(error));
-            }
-            extra_listeners::publish(&broker.node, extra).await;
-            if let Some((exporter, id)) =
-                broker.exporter.as_ref().zip(broker.node.metadata().state().borrow().cluster_id())
-            {
-                exporter.set_cluster(id.to_string());
-            }
-            warn_if_open(&broker.node);
-            broker.process.set_in_sync_check(InSyncCheck::new(&broker.node));
-            broker.process.set_ready().await;
-            spawn(TaskKind::Background(&broker.node.scope), "reachability", reach::run(Arc::clone(&broker.node), broker.process.cut_off_reporter()));
-            Ok(broker)
+            let (broker, joining) = Self::open(machine, store, settings).await?;
+            broker.join(joining).await
         }
         .boxed()
+    }
+
+    /// Opens the data directory and serves the ports. Other brokers must reach this one for it to join the cluster.
+    async fn open(
+        machine: Platform,
+        store: Option<Arc<dyn Store>>,
+        settings: &Settings,
+    ) -> Result<(Self, Joining), BrokerError> {
+        let config = Arc::new(BrokerConfig::new(settings).map_err(BrokerError::Config)?);
+        if let Some(error) = protocols::unserved_config(settings) {
+            return Err(error);
+        }
+        for ignored in settings.ignored_variables() {
+            tracing::warn!("{ignored}");
+        }
+        if let Err(error) = BrokerConfig::check_strictly(settings) {
+            tracing::warn!("{error}; until then, a new topic is rejected unless it sets its number of partitions");
+        }
+
+        let mut ports = Ports::bind(&config, &machine).map_err(BrokerError::Bind)?;
+        let extra = extra_addresses(&config, &ports)?;
+        let address = ports.grpc.address().map_err(BrokerError::Io)?;
+        let http_address = ports.http.address().map_err(BrokerError::Io)?;
+        let web_address = ports.web.as_ref().map(|port| port.address()).transpose().map_err(BrokerError::Io)?;
+        let Platform { environment, connector, .. } = machine;
+        let plane = data_plane(&config, store)?;
+        let advertised = advertised_address(&config, address)?;
+        let main_port: Arc<dyn Port> = ports.grpc.into();
+        ports.grpc = Box::new(Arc::clone(&main_port));
+        let prepared = startup::prepare(&plane, &environment, connector, &advertised, main_port).await;
+        let Prepared { connector, dialer, tls, first_admin, is_founder } = prepared.map_err(BrokerError::Security)?;
+        // Cannot fail: the forwarder is set only here.
+        drop(plane.other_brokers.set(Forwarder::boxed(connector.clone())));
+        let exporter = config.otlp_endpoint.as_ref().map(|collector| {
+            let (exporter, spans) = Exporter::start(collector, config.node_id, &plane.metrics);
+            drop(plane.spans.set(spans));
+            exporter
+        });
+
+        let state = ProtocolState::default();
+        let services = Services::new(state.topology());
+        let described = settings.described();
+        let node = Node::open(
+            environment.clone(),
+            connector.clone(),
+            plane.clone(),
+            advertised,
+            described,
+            is_founder,
+            services.clone(),
+        );
+        let node = node.await.map_err(BrokerError::Start)?;
+        disk_space::check(&environment, &plane).await;
+
+        let mut served = PortServices { node: Arc::downgrade(&node), tls: tls.clone(), ..PortServices::default() };
+        let (protocols, routes) = Protocols::start(&node, &services, &state, connector, http_address, &mut served);
+        let reloads = watch::Sender::default();
+        spawn_tasks(&node, Watched { services: services.clone(), protocols: state.clone(), tls }, reloads.clone());
+
+        let named = std::mem::take(&mut ports.extra);
+        ports.grpc = extra_ports::joined(&node, ports.grpc, ports.web.take(), named, &extra);
+        let process = Process::start(ports, grpc::with_tools(routes), served, plane, environment);
+        let broker = Self {
+            process,
+            protocols,
+            node,
+            services,
+            #[cfg(feature = "protocols")]
+            hub: state.amqp,
+            reloads,
+            address,
+            http_address,
+            web_address,
+            exporter,
+            dialer,
+        };
+        Ok((broker, Joining { first_admin, extra }))
+    }
+
+    /// Joins the cluster or creates it, and reports the broker as ready. Stops the broker if that fails.
+    async fn join(self, Joining { first_admin, extra }: Joining) -> Result<Self, BrokerError> {
+        let joined = tokio::select! {
+            biased;
+            error = protocols::unserved_data(&self.node) => Err(error),
+            joined = self.node.join_or_found(self.services.clone(), first_admin) => joined.map_err(BrokerError::Start),
+            () = self.failed() => {
+                Err(BrokerError::Start(self.node.supervisor().panic().map_or(StartError::Stopped, StartError::Panic)))
+            }
+        };
+        if let Err(error) = joined {
+            // Ignore a failure of the shutdown, and report why the start failed.
+            drop(self.stop().await);
+            return Err(error);
+        }
+
+        extra_listeners::publish(&self.node, extra).await;
+        if let Some((exporter, id)) = self.exporter.as_ref().zip(self.node.metadata().state().borrow().cluster_id()) {
+            exporter.set_cluster(id.to_string());
+        }
+        warn_if_open(&self.node);
+        self.process.set_in_sync_check(InSyncCheck::new(&self.node));
+        self.process.set_ready();
+        let reachability = reach::run(Arc::clone(&self.node), self.process.cut_off_reporter());
+        spawn(TaskKind::Background(&self.node.scope), "reachability", reachability);
+        Ok(self)
     }
 
     /// Returns the bound address of the gRPC port.
@@ -277,8 +276,9 @@ impl Broker {
 
     /// Returns the state of the AMQP listener, for tests.
     #[doc(hidden)]
+    #[cfg(feature = "protocols")]
     #[must_use]
-    pub const fn amqp(&self) -> &HubHandle {
+    pub const fn amqp(&self) -> &tidelog_amqp::HubHandle {
         &self.hub
     }
 
@@ -298,15 +298,14 @@ impl Broker {
     ///
     /// # Errors
     /// A partition or a port failed to close. Acknowledged records are on disk nevertheless.
-    pub fn stop(self) -> BoxFuture<'static, Result<(), BrokerError>> {
+    pub fn stop(mut self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
-            let Protocols { kafka, amqp, web, mirrors } = self.protocols;
-            tokio::join!(amqp.stop(), web.stop(), mirrors.stop(), kafka.drain_share_sessions());
+            self.protocols.drain().await;
             self.node.transfer_leadership(2).await;
-            kafka.wait_for_new_members().await;
+            self.protocols.wait_for_new_members().await;
             self.node.peers().end_streams();
             let ended = self.process.shutdown().await;
-            kafka.stopped().await;
+            self.protocols.stopped().await;
             let stopped = self.node.stop().await;
             if let Some(exporter) = self.exporter {
                 exporter.stop().await;
@@ -324,7 +323,7 @@ impl Broker {
 
 fn data_plane(config: &Arc<BrokerConfig>, store: Option<Arc<dyn Store>>) -> Result<Arc<DataPlane>, BrokerError> {
     let plane = DataPlane::new(Arc::clone(config));
-    let store = if store.is_some() { store } else { object_store::open(config).map_err(BrokerError::Io)? };
+    let store = if store.is_some() { store } else { protocols::open_store(config).map_err(BrokerError::Io)? };
     if let Some(store) = store {
         plane.cold.bucket.connect(store);
     }
@@ -412,9 +411,6 @@ pub enum BrokerError {
         /// The bound address.
         listen: SocketAddr,
     },
-    /// The rack's name is malformed.
-    #[error("{0}")]
-    Rack(RackError),
     /// The data directory cannot be used, or the cluster rejects the broker.
     #[error("{0}")]
     Start(StartError),
@@ -424,11 +420,13 @@ pub enum BrokerError {
     /// The gRPC port failed.
     #[error("the gRPC port failed: {0}")]
     Serve(tonic::transport::Error),
-    /// The directory does not belong to a broker.
-    #[error("{} is not the data directory of a broker", dir.display())]
-    NotABroker {
-        /// The directory.
-        dir: PathBuf,
+    /// The broker was built without the feature `protocols`, but a config or the cluster's data needs it.
+    #[error(
+        "{cause} needs the feature `protocols` of tidelog-server; remove `default-features = false` from that dependency"
+    )]
+    NeedsProtocols {
+        /// The config or the data.
+        cause: String,
     },
     /// The bound address cannot be read, or the configs of the object store do not fit together.
     #[error("{0}")]

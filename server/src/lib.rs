@@ -5,7 +5,8 @@
 //! - [`config`]: file, environment variables and command line flags
 //! - [`security`]: the setup of security
 //! - [`transport`]: the HTTP port, health checks and reflection
-//! - [`alerts`], `trace_exporter`: alerts and traces
+//! - `alerts`, `trace_exporter`: alerts and traces
+//! - `protocols` (a default feature): all that a Rust service does not need, such as Kafka's protocol, AMQP and S3
 //!
 //! ```
 //! use tidelog_server::Broker;
@@ -29,39 +30,24 @@
 
 #![forbid(unsafe_code)]
 
-pub mod alerts;
-pub mod broker;
-mod offline;
-mod released;
+mod alerts;
+mod broker;
+#[cfg(all(test, feature = "protocols"))]
+#[expect(dead_code, reason = "the tests call only its checks")]
+mod core_only;
+#[cfg_attr(not(feature = "protocols"), path = "core_only.rs")]
+mod protocols;
 pub mod security;
 #[cfg(any(test, feature = "test-cluster"))]
 mod testing;
 mod trace_exporter;
 pub mod transport;
-mod web_client;
-
-#[doc(hidden)]
-pub use tidelog_amqp::listing as amqp_listing;
-
-pub use tidelog_broker::connections::ByteStream;
-pub use tidelog_broker::connections::directory::OpenConnection;
 
 pub use broker::local_link::LocalLink;
-pub use released::*;
-
-#[doc(hidden)]
-#[doc(hidden)]
-pub use tidelog_broker::platform::raise_low_descriptor_limit;
-pub use tidelog_broker::removal::Removal;
-pub use tidelog_port::platform::{Platform, Port};
-#[doc(hidden)]
-pub use tidelog_raft::metadata::{RESTORING, is_restoring};
-/// The former name of [`Platform`].
-#[deprecated = "use `Platform`"]
-pub type Machine = Platform;
+pub use broker::process::BindError;
 pub use broker::{Broker, BrokerError};
-pub use offline::{fork_directory, recover_metadata, survey_metadata};
 #[cfg(feature = "test-cluster")]
 pub use testing::cluster::{TestCluster, TestClusterError};
-#[doc(hidden)]
-pub use tidelog_raft::peers::OPERATOR_WINDOW_BYTES;
+pub use tidelog_broker::config;
+pub use tidelog_broker::connections::ByteStream;
+pub use tidelog_port::platform::{Platform, Port};

@@ -3,6 +3,10 @@
 #[cfg(feature = "test-cluster")]
 pub(crate) mod cluster;
 #[cfg(test)]
+mod cluster_tests;
+#[cfg(test)]
+mod core_only_tests;
+#[cfg(test)]
 mod deadline_tests;
 #[cfg(test)]
 mod fetch_tests;

@@ -5,11 +5,3 @@ pub mod grpc;
 pub mod health;
 pub mod http;
 pub(crate) mod visitors;
-
-/// Has no public items.
-pub mod listener {}
-
-/// The limits of requests.
-pub mod request_limits {
-    pub use tidelog_broker::limits as sizes;
-}

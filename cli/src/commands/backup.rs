@@ -17,15 +17,15 @@ mod save;
 use std::path::PathBuf;
 
 use clap::Args;
+use tidelog_command::error::CommandError;
+use tidelog_command::flags::values;
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::Connection;
 use tidelog_proto::text::parse_size;
 
 use self::cluster::{ClusterBackup, ClusterRestore};
 use self::restore::TopicRestore;
 use self::save::TopicBackup;
-use crate::error::CommandError;
-use crate::flags::values;
-use crate::options::{Options, Outcome};
-use crate::session::Connection;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Backup {

@@ -7,12 +7,11 @@ mod traffic;
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::error::CommandError;
-use crate::flags::values;
-use crate::options::{Options, Outcome};
-use crate::session::running;
-use crate::terminal::{Output, Progress, unoptimised};
+use tidelog_command::error::CommandError;
+use tidelog_command::flags::values;
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::running;
+use tidelog_command::terminal::{Output, Progress, unoptimised};
 
 /// The default of --input-bytes.
 const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;

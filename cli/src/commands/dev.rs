@@ -18,14 +18,14 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
+use tidelog_command::error::{CommandError, UsageError};
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::dev_cluster::variables::Assignment;
+use tidelog_command::session::running;
+use tidelog_command::terminal::{Output, unoptimised};
 
 pub(crate) use self::cluster::DevCluster;
 use self::survey::{BrokerState, Survey};
-use crate::error::{CommandError, UsageError};
-use crate::options::{Options, Outcome};
-use crate::session::dev_cluster::variables::Assignment;
-use crate::session::running;
-use crate::terminal::{Output, unoptimised};
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum DevCommand {

@@ -45,6 +45,7 @@ pub mod limits;
 pub mod metadata_calls;
 pub mod metrics;
 pub mod mirrors;
+pub mod offline;
 pub mod open_files;
 pub mod participation;
 pub mod partitions;

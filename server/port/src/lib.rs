@@ -13,6 +13,7 @@
 pub mod http_api;
 pub mod listener;
 pub mod platform;
+pub mod recovery;
 #[cfg(test)]
 mod testing;
 pub mod tls;

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_amqp::HubHandle;
 use tidelog_broker::alert_book::AlertChange;
 use tidelog_broker::clock::now_ms;
 use tidelog_broker::cluster::describe;
@@ -15,7 +14,6 @@ use tidelog_broker::replicas::health::{Trouble, troubles};
 use tidelog_broker::replicas::{Node, clock_skew, maintenance};
 use tidelog_broker::services::Services;
 use tidelog_log::LogIdentity;
-use tidelog_mirror::AllProgress;
 use tidelog_port::tls::acceptor::Acceptor;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::METADATA_LOG;
@@ -23,6 +21,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::alerts::{CHANGES_WAITING_MAX, Webhook, limits};
+use crate::protocols::ProtocolState;
 
 /// The longest interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -33,8 +32,7 @@ const CERTIFICATE_DAYS_MIN: i64 = 14;
 /// The state that the rules read beside the node.
 pub(crate) struct Watched {
     pub(crate) services: Services,
-    pub(crate) amqp: HubHandle,
-    pub(crate) mirrors: Arc<AllProgress>,
+    pub(crate) protocols: ProtocolState,
     pub(crate) tls: Option<Arc<Acceptor>>,
 }
 
@@ -167,8 +165,7 @@ fn findings_of_features(node: &Node, watched: &Watched) -> Vec<Finding> {
     findings.extend(tidelog_broker::queues::owner::findings(node));
     findings.extend(tidelog_broker::replicas::findings::findings(node, &|identity| name(node, identity)));
     findings.extend(tidelog_broker::tier::monitor::findings(node, &|identity| name(node, identity)));
-    findings.extend(watched.amqp.findings());
-    findings.extend(tidelog_mirror::findings(node, &watched.mirrors));
+    findings.extend(watched.protocols.findings(node));
     findings.extend(tidelog_broker::schedules::ticker::findings(node));
     findings.extend(tidelog_broker::transactions::monitor::findings(node, &services.transactions));
     findings.extend(lagging_groups(node, &services.lags, node.config.alert_group_lag_seconds));

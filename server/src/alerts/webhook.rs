@@ -18,7 +18,7 @@ use tidelog_raft::blocking;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::web_client as web;
+use crate::protocols;
 
 /// Capacity of the delivery queue: enough for every possible alert to fire or resolve several times.
 pub(crate) const CHANGES_WAITING_MAX: usize = 1000;
@@ -94,7 +94,7 @@ impl Webhook {
                 .header(header::AUTHORIZATION, format!("Bearer {}", token.map_err(DeliveryError::Token)?.expose()));
         }
         let request = request.body(body).map_err(DeliveryError::Request)?;
-        web::send(request, 0).await.map(|(status, _)| status).map_err(DeliveryError::Connect)
+        protocols::send(request, 0).await.map(|(status, _)| status).map_err(DeliveryError::Connect)
     }
 
     /// Encodes changes as JSON, with a `text` field for chat services.

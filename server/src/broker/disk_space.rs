@@ -19,7 +19,7 @@ const CLOSE_INTERVAL: Duration = Duration::from_millis(100);
 const MARGIN_SHARE: u64 = 16;
 
 /// Measures the free space on the data directory's file system, and stores the result in the data plane.
-pub async fn check(environment: &Arc<dyn Environment>, plane: &DataPlane) {
+pub(crate) async fn check(environment: &Arc<dyn Environment>, plane: &DataPlane) {
     let (environment, dir) = (Arc::clone(environment), plane.config.data_dir.clone());
     // The measurement is usually instant, but blocks if the disk hangs.
     let measure = move || io::Result::Ok((environment.total_bytes(&dir)?, environment.free_bytes(&dir)?));
@@ -44,7 +44,7 @@ pub async fn check(environment: &Arc<dyn Environment>, plane: &DataPlane) {
 }
 
 /// Measures free space periodically until the data plane is dropped.
-pub async fn watch(environment: Arc<dyn Environment>, plane: Weak<DataPlane>) {
+pub(crate) async fn watch(environment: Arc<dyn Environment>, plane: Weak<DataPlane>) {
     loop {
         let Some(plane) = plane.upgrade() else { return };
         check(&environment, &plane).await;

@@ -10,7 +10,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tidelog_amqp::ManagementApi;
 use tidelog_broker::cluster::in_sync::InSyncCheck;
 use tidelog_broker::config::BrokerConfig;
 use tidelog_broker::data_plane::DataPlane;
@@ -27,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::service::Routes;
 
 use crate::broker::disk_space;
+use crate::protocols::ManagementApi;
 use crate::transport::grpc;
 use crate::transport::health::Readiness;
 use crate::transport::http::{self, Observed, Pages, SharedPages};
@@ -36,7 +36,7 @@ const CUT_WITHIN: Duration = Duration::from_secs(5);
 
 /// The bound ports of a broker, not served yet.
 #[derive(Debug)]
-pub struct Ports {
+pub(crate) struct Ports {
     pub(crate) grpc: Box<dyn Port>,
     pub(crate) http: Box<dyn Port>,
     /// The ports of `extra_listen`, until the broker joins them with `grpc`.
@@ -56,7 +56,7 @@ pub(crate) struct PortServices {
 
 /// The running gRPC and HTTP servers of a broker.
 #[derive(Debug)]
-pub struct Process {
+pub(crate) struct Process {
     plane: Arc<DataPlane>,
     /// Read by the gRPC health service and by `/health/ready`.
     readiness: watch::Sender<Readiness>,
@@ -71,7 +71,7 @@ pub struct Process {
 
 /// The result of a shutdown.
 #[derive(Debug)]
-pub enum Ended {
+pub(crate) enum Ended {
     /// Every stream completed.
     Drained,
     /// Some streams were still open at the shutdown timeout, and were aborted.
@@ -96,7 +96,7 @@ impl Ports {
     ///
     /// # Errors
     /// An address is in use, or does not belong to this machine.
-    pub fn bind(config: &BrokerConfig, machine: &Platform) -> Result<Self, BindError> {
+    pub(crate) fn bind(config: &BrokerConfig, machine: &Platform) -> Result<Self, BindError> {
         let bind = |address| (machine.listen)(address).map_err(|error| BindError { address, error });
         let (grpc, http) = (bind(config.listen)?, bind(config.http_listen)?);
         let extra = config.extra_listen.iter().map(|(name, address)| Ok((name.clone(), bind(*address)?)));
@@ -106,16 +106,7 @@ impl Ports {
 
 impl Process {
     /// Starts to serve `routes` and the HTTP port. The process is not ready until [`Process::set_ready`].
-    pub fn start(
-        ports: Ports,
-        routes: (Routes, watch::Sender<Readiness>),
-        plane: Arc<DataPlane>,
-        environment: Arc<dyn Environment>,
-    ) -> Self {
-        Self::start_with(ports, routes, PortServices::default(), plane, environment)
-    }
-
-    pub(crate) fn start_with(
+    pub(crate) fn start(
         ports: Ports,
         (routes, readiness): (Routes, watch::Sender<Readiness>),
         PortServices { node, tls, http_api, management }: PortServices,
@@ -161,7 +152,7 @@ impl Process {
     }
 
     /// Serves the web console on the HTTP port. Only the first call has an effect.
-    pub fn set_pages(&self, pages: Arc<dyn Pages>) {
+    pub(crate) fn set_pages(&self, pages: Arc<dyn Pages>) {
         drop(self.pages.set(pages));
     }
 
@@ -171,7 +162,7 @@ impl Process {
     }
 
     /// Reports the process as ready.
-    pub async fn set_ready(&self) {
+    pub(crate) fn set_ready(&self) {
         self.readiness.send_replace(Readiness::Ready);
     }
 
@@ -189,7 +180,7 @@ impl Process {
 
     /// Shuts down: reports the process as not ready, rejects new requests, and completes accepted ones. Streams still
     /// open at the shutdown timeout are aborted. Metrics and health are served until gRPC has stopped.
-    pub async fn shutdown(mut self) -> Ended {
+    pub(crate) async fn shutdown(mut self) -> Ended {
         self.readiness.send_replace(Readiness::Ending);
         drop(self.stop_grpc);
         self.plane.end_streams();

@@ -20,7 +20,7 @@ use tidelog_raft::blocking;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::web_client as web;
+use crate::protocols;
 
 /// How often files are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(30);
@@ -121,7 +121,8 @@ pub(super) async fn fetch_jwt_keys(source: &str) -> Result<Vec<u8>, String> {
         return read.map_err(|error| format!("{source}: {error}"));
     }
     let request = Request::get(source).body(Bytes::new()).map_err(|error| error.to_string())?;
-    let answer = timeout(FETCH_TIMEOUT, web::send(request, KEYS_BYTES_MAX)).await.map_err(|_| "no answer in time")?;
+    let answer =
+        timeout(FETCH_TIMEOUT, protocols::send(request, KEYS_BYTES_MAX)).await.map_err(|_| "no answer in time")?;
     match answer.map_err(|error| error.to_string())? {
         (status, body) if status.is_success() => Ok(body.into()),
         (status, _) => Err(format!("the issuer replied {status}")),

@@ -15,10 +15,10 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{io, mem};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
@@ -29,6 +29,7 @@ use tidelog_proto::api::TopicSelector;
 use tidelog_proto::ids::{BrokerId, Offset, PartitionId, TopicName};
 use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep};
 
 use crate::{Broker, BrokerError};
@@ -50,34 +51,85 @@ pub struct TestCluster {
     _temporary: Option<TempDir>,
     configs: Vec<(String, String)>,
     brokers: BTreeMap<u32, TestBroker>,
+    /// The voters of the metadata group, as last seen. A broker serves only while a majority of them is up.
+    voters: BTreeSet<BrokerId>,
 }
 
 #[derive(Debug)]
 struct TestBroker {
     /// The broker's address, which stays the same across restarts.
     address: SocketAddr,
-    running: Option<Running>,
+    state: BrokerState,
     /// Is bound but does not listen, so that the system gives the port to no other socket while the broker is down.
     _reserved: Option<TcpSocket>,
 }
 
-#[derive(Debug)]
-struct Running {
-    broker: Broker,
-    runtime: Runtime,
+#[derive(Debug, Default)]
+enum BrokerState {
+    #[default]
+    Down,
+    /// Waits for a majority, or has not been awaited since.
+    Starting(Starting),
+    Running(Box<Running>),
 }
 
-impl Running {
-    /// Stops the broker without a clean shutdown.
-    fn kill(self) {
-        self.runtime.shutdown_background();
-        drop(self.broker);
+#[derive(Debug)]
+struct Starting {
+    threads: BrokerThreads,
+    started: JoinHandle<Result<Broker, BrokerError>>,
+}
+
+/// Dropping it stops the broker without a clean shutdown. The threads are first, so that they stop first.
+#[derive(Debug)]
+struct Running {
+    threads: BrokerThreads,
+    broker: Broker,
+}
+
+/// The runtime of one broker. Unlike a plain runtime, an async test can drop it, for example at its timeout.
+#[derive(Debug)]
+struct BrokerThreads(Option<Runtime>);
+
+impl BrokerThreads {
+    fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        self.0.as_ref().expect("only `drop` takes the runtime").spawn(task)
     }
 }
 
-impl Drop for TestCluster {
+impl Drop for BrokerThreads {
     fn drop(&mut self) {
-        self.brokers.values_mut().filter_map(|broker| broker.running.take()).for_each(Running::kill);
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+impl BrokerState {
+    /// Waits until a starting broker serves. If the wait is cancelled, the broker continues to start.
+    async fn wait_until_started(&mut self) -> Result<(), TestClusterError> {
+        let Self::Starting(starting) = self else { return Ok(()) };
+        let outcome = (&mut starting.started).await;
+        if let Self::Starting(Starting { threads, .. }) = mem::take(self) {
+            *self = Self::Running(Box::new(Running { threads, broker: task_result(outcome)? }));
+        }
+        Ok(())
+    }
+
+    fn running(&self) -> Option<&Running> {
+        match self {
+            Self::Running(running) => Some(running),
+            Self::Down | Self::Starting(_) => None,
+        }
+    }
+}
+
+fn task_result<T>(outcome: Result<Result<T, BrokerError>, JoinError>) -> Result<T, TestClusterError> {
+    let result = outcome.map_err(|error| TestClusterError::Io(io::Error::other(error)))?;
+    result.map_err(|error| TestClusterError::Broker(Box::new(error)))
+}
+
+impl Drop for TestCluster {
+    /// Kills the brokers before a temporary directory is removed.
+    fn drop(&mut self) {
+        self.brokers.clear();
     }
 }
 
@@ -102,20 +154,23 @@ impl TestCluster {
         Self::begin(path.to_owned(), None, count, configs).await
     }
 
-    async fn begin(
+    fn begin(
         path: PathBuf,
         temporary: Option<TempDir>,
         count: u32,
         configs: &[(&str, &str)],
-    ) -> Result<Self, TestClusterError> {
+    ) -> BoxFuture<'static, Result<Self, TestClusterError>> {
         platform::raise_low_descriptor_limit();
         let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let mut cluster = Self { path, _temporary: temporary, configs, brokers: BTreeMap::new() };
-        let first = cluster.add(1, None).await?;
-        let others = try_join_all((2..=count).map(|id| cluster.add(id, Some(first.address)))).await?;
-        cluster.brokers.extend((1..).zip([first].into_iter().chain(others)));
-        cluster.wait_for_voters().await?;
-        Ok(cluster)
+        let mut cluster =
+            Self { path, _temporary: temporary, configs, brokers: BTreeMap::new(), voters: BTreeSet::new() };
+        Box::pin(async move {
+            let first = cluster.add(1, None).await?;
+            let others = try_join_all((2..=count).map(|id| cluster.add(id, Some(first.address)))).await?;
+            cluster.brokers.extend((1..).zip([first].into_iter().chain(others)));
+            cluster.wait_for_voters().await?;
+            Ok(cluster)
+        })
     }
 
     /// Starts a broker for the first time, on a free port.
@@ -127,17 +182,25 @@ impl TestCluster {
         };
         // Only Linux lets the broker bind the port as well.
         let reserved = platform::IS_LINUX.then(reserve).transpose().map_err(TestClusterError::Io)?;
-        let running = self.run(id, reserved.as_ref().and_then(|socket| socket.local_addr().ok()), join).await?;
-        Ok(TestBroker { address: running.broker.address(), running: Some(running), _reserved: reserved })
+        let address = reserved.as_ref().and_then(|socket| socket.local_addr().ok());
+        let Starting { threads, started } = self.spawn(id, address, join, Duration::ZERO)?;
+        let broker = task_result(started.await)?;
+        let address = broker.address();
+        Ok(TestBroker {
+            address,
+            state: BrokerState::Running(Box::new(Running { threads, broker })),
+            _reserved: reserved,
+        })
     }
 
-    /// Starts a broker with its own threads.
-    async fn run(
+    /// Begins to start a broker with its own threads. A start that fails is repeated until `retry_for` has passed.
+    fn spawn(
         &self,
         id: u32,
         address: Option<SocketAddr>,
         join: Option<SocketAddr>,
-    ) -> Result<Running, TestClusterError> {
+        retry_for: Duration,
+    ) -> Result<Starting, TestClusterError> {
         let mut settings = Settings::default();
         let listen = address.map_or_else(|| "127.0.0.1:0".to_owned(), |address| address.to_string());
         let data_dir = self.path.join(format!("broker-{id}")).display().to_string();
@@ -153,15 +216,17 @@ impl TestCluster {
         }
         let runtime =
             Builder::new_multi_thread().worker_threads(2).enable_all().build().map_err(TestClusterError::Io)?;
-        let started = runtime.spawn(async move { Broker::start(&settings).await }).await;
-        let started = started.map_err(|error| TestClusterError::Io(io::Error::other(error)));
-        match started.and_then(|started| started.map_err(|error| TestClusterError::Broker(Box::new(error)))) {
-            Ok(broker) => Ok(Running { broker, runtime }),
-            Err(error) => {
-                runtime.shutdown_background();
-                Err(error)
+        let threads = BrokerThreads(Some(runtime));
+        let started = threads.spawn(async move {
+            let deadline = Instant::now() + retry_for;
+            loop {
+                match Broker::start(&settings).await {
+                    Err(_) if Instant::now() < deadline => sleep(LOOK).await,
+                    outcome => return outcome,
+                }
             }
-        }
+        });
+        Ok(Starting { threads, started })
     }
 
     /// Waits until the metadata group has its full number of voters.
@@ -183,7 +248,7 @@ impl TestCluster {
     }
 
     fn running(&self) -> impl Iterator<Item = (u32, &Running)> {
-        self.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.running.as_ref()?)))
+        self.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.state.running()?)))
     }
 
     /// Returns the comma-separated addresses of all brokers, for use as a client's bootstrap list.
@@ -193,10 +258,10 @@ impl TestCluster {
         addresses.join(",")
     }
 
-    /// Returns a running broker; `None` if it was killed or does not exist.
+    /// Returns a running broker; `None` if it was killed, waits for a majority, or does not exist.
     #[must_use]
     pub fn broker(&self, id: u32) -> Option<&Broker> {
-        Some(&self.brokers.get(&id)?.running.as_ref()?.broker)
+        Some(&self.brokers.get(&id)?.state.running()?.broker)
     }
 
     /// Returns the high watermark of a broker's replica; `None` if the broker has no replica of the partition.
@@ -213,33 +278,41 @@ impl TestCluster {
     /// # Errors
     /// The broker does not exist.
     pub fn kill(&mut self, id: u32) -> Result<(), TestClusterError> {
-        let broker = self.brokers.get_mut(&id).ok_or(TestClusterError::Unknown { id })?;
-        broker.running.take().into_iter().for_each(Running::kill);
+        if let Some(voters) = self.broker(id).map(|broker| broker.node().metadata().voters()) {
+            self.voters = voters;
+        }
+        self.brokers.get_mut(&id).ok_or(TestClusterError::Unknown { id })?.state = BrokerState::Down;
         Ok(())
     }
 
     /// Restarts a broker on its address, and waits until it serves clients. A running one is killed first.
     ///
+    /// No broker can serve without a majority, so this returns at once while too many others are down. The restart that
+    /// completes the majority then waits for all restarted brokers.
+    ///
     /// # Errors
-    /// The broker does not exist, or failed to start.
+    /// The broker does not exist, or a restarted broker failed to start.
     pub fn restart(&mut self, id: u32) -> BoxFuture<'_, Result<(), TestClusterError>> {
         async move {
             self.kill(id)?;
             let address = self.brokers.get(&id).ok_or(TestClusterError::Unknown { id })?.address;
-            let deadline = Instant::now() + PATIENCE;
-            let running = loop {
-                match self.run(id, Some(address), None).await {
-                    // Threads of the killed broker may still hold the data directory.
-                    Err(TestClusterError::Broker(_)) if Instant::now() < deadline => sleep(LOOK).await,
-                    outcome => break outcome?,
-                }
-            };
+            // Threads of the killed broker may still hold the data directory.
+            let starting = self.spawn(id, Some(address), None, PATIENCE)?;
             if let Some(broker) = self.brokers.get_mut(&id) {
-                broker.running = Some(running);
+                broker.state = BrokerState::Starting(starting);
+            }
+            if self.has_majority() {
+                try_join_all(self.brokers.values_mut().map(|broker| broker.state.wait_until_started())).await?;
             }
             Ok(())
         }
         .boxed()
+    }
+
+    fn has_majority(&self) -> bool {
+        let is_up =
+            |id: &&BrokerId| self.brokers.get(&id.get()).is_some_and(|it| !matches!(it.state, BrokerState::Down));
+        2 * self.voters.iter().filter(is_up).count() > self.voters.len()
     }
 
     /// Cuts the links between a broker and all others, in both directions. Clients still reach it.
@@ -264,7 +337,7 @@ impl TestCluster {
         let block = async || {
             let ((resume, resumed), (begin, begun)) =
                 (std::sync::mpsc::sync_channel(0), tokio::sync::oneshot::channel());
-            running.runtime.spawn(async move { begin.send(()).map(|()| resumed.recv()) });
+            running.threads.spawn(async move { begin.send(()).map(|()| resumed.recv()) });
             begun.await.expect("the broker runs");
             resume
         };
@@ -283,16 +356,13 @@ impl TestCluster {
     pub fn stop(mut self) -> BoxFuture<'static, Result<(), TestClusterError>> {
         async move {
             let mut first_error = None;
-            for running in self.brokers.values_mut().filter_map(|broker| broker.running.take()) {
-                let Running { broker, runtime } = running;
-                let stopped = runtime.spawn(broker.stop()).await;
-                runtime.shutdown_background();
-                let error = match stopped {
-                    Ok(Ok(())) => continue,
-                    Ok(Err(error)) => TestClusterError::Broker(Box::new(error)),
-                    Err(error) => TestClusterError::Io(io::Error::other(error)),
-                };
-                first_error.get_or_insert(error);
+            for broker in self.brokers.values_mut() {
+                // A broker that still waits for a majority has served nothing, so it is killed.
+                let BrokerState::Running(running) = mem::take(&mut broker.state) else { continue };
+                let Running { threads, broker } = *running;
+                if let Err(error) = task_result(threads.spawn(broker.stop()).await) {
+                    first_error.get_or_insert(error);
+                }
             }
             first_error.map_or(Ok(()), Err)
         }

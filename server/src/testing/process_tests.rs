@@ -26,7 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::broker::process::{Ended, Ports, Process};
+use crate::broker::process::{Ended, PortServices, Ports, Process};
 use crate::testing::logs::{TOPIC_ID, batch_from, settings};
 use crate::testing::server::{NoCluster, config, data_plane, topology, try_next};
 use crate::testing::streams::{Reader, acks, appended_of, command, entry, fetch_request, open, produce_request};
@@ -79,7 +79,7 @@ async fn start(dir: &Path) -> Running {
     plane.table.replace(topology(&groups.iter().map(host_one).collect::<Vec<_>>(), false));
 
     let routes = routes(BrokerService::new(Arc::clone(&plane), Arc::new(NoCluster)));
-    let process = Process::start(ports, routes, Arc::clone(&plane), environment);
+    let process = Process::start(ports, routes, PortServices::default(), Arc::clone(&plane), environment);
     let channel = Endpoint::from_shared(format!("http://{grpc}")).unwrap().connect().await.unwrap();
     Running { process, host, groups, plane, http, channel }
 }
@@ -139,7 +139,7 @@ async fn acked_records_exist_once_and_in_order_even_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let running = start(dir.path()).await;
     assert!(health(running.http).await.contains("503"), "not ready yet");
-    running.process.set_ready().await;
+    running.process.set_ready();
     assert!(health(running.http).await.contains("200 OK"));
 
     let first: Vec<_> = (0..5).flat_map(|offset| [(offset, false); PARTITIONS as usize]).collect();
@@ -181,7 +181,7 @@ async fn health_watch_does_not_delay_the_shutdown() {
     let mut health = HealthClient::new(running.channel.clone());
     let mut watched = health.watch(HealthCheckRequest { service: String::new() }).await.unwrap().into_inner();
     assert_eq!(watched.message().await.unwrap().unwrap().status, 2, "not serving yet");
-    running.process.set_ready().await;
+    running.process.set_ready();
     assert_eq!(watched.message().await.unwrap().unwrap().status, 1, "serving");
     let watching = tokio::spawn(async move { while let Ok(Some(_)) = watched.message().await {} });
     drop(health);

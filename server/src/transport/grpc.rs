@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use tidelog_broker::data_plane::DataPlane;
 use tidelog_broker::limits::MESSAGE_BYTES_MAX;
+use tidelog_broker::replicas::Node;
 use tidelog_grpc::port;
+use tidelog_grpc::services::security::SecurityService;
+use tidelog_grpc::services::trust::TrustService;
 use tidelog_port::http_api::HttpApi;
 use tidelog_port::platform::Port;
 use tidelog_port::tls::acceptor::Acceptor;
@@ -30,6 +33,11 @@ const TOOL_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 #[must_use]
 pub fn routes(broker: impl Broker) -> (Routes, watch::Sender<Readiness>) {
     with_tools(port::broker_routes(broker))
+}
+
+/// Adds the services of logins and of trust between brokers.
+pub(crate) fn with_security(routes: Routes, node: &Arc<Node>) -> Routes {
+    routes.add_service(SecurityService::server(Arc::clone(node))).add_service(TrustService::server(Arc::clone(node)))
 }
 
 /// Adds reflection and health.

@@ -20,7 +20,6 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tidelog_amqp::ManagementApi;
 use tidelog_broker::access::audit::Kind;
 use tidelog_broker::access::permission::DescribeCluster;
 use tidelog_broker::cluster::in_sync::InSyncCheck;
@@ -41,6 +40,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use crate::protocols::{ManagementApi, manage};
 use crate::transport::health::Readiness;
 pub use crate::transport::visitors::Visitor;
 use crate::transport::visitors::{self, METRICS};
@@ -290,7 +290,7 @@ async fn management(State(observed): State<Observed>, Admitted(origin): Admitted
     let Ok(body) = to_bytes(body, FORM_BYTES_MAX).await else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, format!("the body is cut or exceeds {FORM_BYTES_MAX} bytes\n"));
     };
-    tidelog_amqp::manage(api, &observed.plane.gate, &origin, Request::from_parts(head, body)).await.map(Into::into)
+    manage(api, &observed.plane.gate, &origin, Request::from_parts(head, body)).await.map(Into::into)
 }
 
 /// Passes a request to the console. That is installed while the port is running, so the router cannot check the method.

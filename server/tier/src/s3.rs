@@ -27,8 +27,9 @@ use object_store::{GetOptions, ObjectStore as _, ObjectStoreExt as _, PutMode, R
 use tokio::time::Instant;
 
 use self::failure::{Bucket, Failure};
-use crate::config::{Location, OpenError, StoreConfig, Variables};
+use crate::config::Location;
 use crate::error::StoreError;
+use crate::open::{OpenError, StoreConfig, Variables};
 use crate::progress::PATIENCE;
 use crate::store::{Listed, Listing, Store, check_key, is_name, key_prefix};
 

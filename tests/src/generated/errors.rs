@@ -8,7 +8,8 @@ use super::{cell, check};
 
 /// Includes the CLI's source file directly, because the CLI crate has no library to import. The file depends on no
 /// other module.
-#[path = "../../../cli/src/terminal/exit_status.rs"]
+#[expect(unreachable_pub, reason = "the file belongs to a library")]
+#[path = "../../../cli/command/src/terminal/exit_status.rs"]
 mod exit_status;
 
 const BEGINNING: &str = "\

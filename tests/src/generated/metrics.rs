@@ -6,8 +6,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_broker::removal::Removal;
 use tidelog_client::{Client, NewTopic, Position, Producer, QueueConsumer, Record, Transaction, TransactionalProducer};
-use tidelog_server::{Removal, TestCluster};
+use tidelog_server::TestCluster;
 use tidelog_testkit::memory_dir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
+use tidelog_grpc::calls::CALLS;
+use tidelog_kafka::apis::{APIS, KafkaApi};
 use tidelog_raft::metadata::security::built_in_roles;
-use tidelog_server::access::calls::CALLS;
-use tidelog_server::kafka::apis::{APIS, KafkaApi};
 
 use super::{cell, check};
 

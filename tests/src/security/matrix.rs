@@ -5,8 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use tidelog_client::{AccessMode, Credentials, NewToken, NewTopic, Offset, OffsetCommit, Record, UserChange};
+use tidelog_grpc::calls::{CALLS, Callers};
 use tidelog_proto::api::v1;
-use tidelog_server::access::calls::{CALLS, Callers};
 use tokio::time::sleep;
 
 use super::rows::{self, Names, Row, named, rows};

@@ -4,7 +4,7 @@ use crate::tree::Manifest;
 
 /// Each crate's folder, its package name, and the crates of ours (without the prefix `tidelog-`) and `CONFINED`
 /// libraries that it may use.
-const LAYERS: [(&str, &str, &str); 26] = [
+const LAYERS: [(&str, &str, &str); 32] = [
     ("proto", "tidelog-proto", "tonic prost"),
     ("proto/generator", "tidelog-proto-generator", "prost"),
     ("log", "tidelog-log", "proto"),
@@ -25,7 +25,18 @@ const LAYERS: [(&str, &str, &str); 26] = [
         "proto log state raft tier broker port grpc kafka link amqp web mirror client tokio tonic hyper prost",
     ),
     ("client", "tidelog-client", "proto tokio tonic hyper prost"),
-    ("cli", "tidelog", "proto log server client prove tokio prost"),
+    // Only the console and the program wait for `server`. The others compile beside it.
+    ("cli/schemas", "tidelog-schemas", "proto client tokio prost"),
+    ("cli/records", "tidelog-records", "proto client schemas tokio"),
+    ("cli/command", "tidelog-command", "proto log raft broker port amqp client schemas records tokio"),
+    ("cli/transfer", "tidelog-transfer", "proto raft broker client records command tokio"),
+    ("cli/admin", "tidelog-admin", "proto log raft broker port amqp client records command transfer tokio"),
+    ("cli/console", "tidelog-console", "proto raft broker amqp server client schemas records command tokio"),
+    (
+        "cli",
+        "tidelog",
+        "proto log raft broker port amqp server client records command transfer admin console prove tokio",
+    ),
     ("tests", "tidelog-tests", EVERYTHING),
     // The checker depends on no crate of the product, so that it does not share their bugs.
     ("tests/checker", "tidelog-checker", ""),

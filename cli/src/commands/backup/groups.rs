@@ -5,13 +5,13 @@ use std::path::Path;
 
 use serde_json::json;
 use tidelog_client::{Admin, Client, Offset, OffsetCommit, Position, QueueError};
+use tidelog_command::error::{BackupError, CommandError};
+use tidelog_command::terminal::{Counted, Output, note};
+use tidelog_command::views::groups::existing;
 use tidelog_proto::batch::Record;
 
 use super::manifest::{GroupOffsets, Manifest};
 use super::restoring::{Renumbered, scan};
-use crate::error::{BackupError, CommandError};
-use crate::terminal::{Counted, Output, note};
-use crate::views::groups::existing;
 
 /// Checks that all groups can get offsets. A member would read the restored topic from its start.
 pub(super) async fn check_stopped(client: &Client, groups: &GroupOffsets) -> Result<(), CommandError> {

@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-
-use crate::error::{BackupError, CommandError};
-use crate::records::Totals;
-use crate::records::input::read_to_string;
-use crate::session::state_file;
-use crate::views::queues::TopicQueue;
+use tidelog_command::error::{BackupError, CommandError};
+use tidelog_command::session::state_file;
+use tidelog_command::views::queues::TopicQueue;
+use tidelog_records::Totals;
+use tidelog_records::input::read_to_string;
 
 pub(super) const FILE: &str = "backup.json";
 

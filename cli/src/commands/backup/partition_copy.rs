@@ -5,15 +5,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidelog_client::{Client, Consumer, ErrorCode, Offset, OutOfRange, Position};
+use tidelog_command::error::{BackupError, CommandError};
+use tidelog_command::terminal::note;
+use tidelog_command::topic_configs::Cleanup;
+use tidelog_command::views::offsets::Place;
 use tokio::time::{Instant, timeout};
 
 use super::manifest::BackedUpPartition;
 use super::partition_files::PartitionFiles;
 use super::save::{Copied, TopicBackup};
-use crate::error::{BackupError, CommandError};
-use crate::terminal::note;
-use crate::topic_configs::Cleanup;
-use crate::views::offsets::Place;
 
 /// How long the copy waits for a batch before it looks why none comes.
 const SILENCE: Duration = Duration::from_millis(100);

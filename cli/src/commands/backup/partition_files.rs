@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tidelog_client::Offset;
+use tidelog_command::error::CommandError;
+use tidelog_command::session::state_file;
 use tidelog_proto::batch::BATCH_HEADER_BYTES;
 
 use super::manifest::{first_file, next_file};
-use crate::error::CommandError;
-use crate::session::state_file;
 
 /// The files of one partition. The last one is open.
 #[derive(Debug)]

@@ -10,16 +10,16 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tidelog_client::{
     Admin, AdminError, Client, DeliveryState, Queue, QueueBuilder, QueueError, Record, Schedule, TopicDescription,
 };
+use tidelog_command::error::{BackupError, CommandError};
+use tidelog_command::session::state_file;
+use tidelog_command::terminal::{listed, note};
+use tidelog_command::views::error::RequestError;
+use tidelog_command::views::queues::TopicQueue;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::AMQP_TOPIC;
 
 use super::manifest::CLUSTER_FILE;
 use super::restoring::Renumbered;
-use crate::error::{BackupError, CommandError};
-use crate::session::state_file;
-use crate::terminal::{listed, note};
-use crate::views::error::RequestError;
-use crate::views::queues::TopicQueue;
 
 const FILE: &str = "queues.json";
 

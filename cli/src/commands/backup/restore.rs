@@ -7,21 +7,21 @@ use serde_json::json;
 use tidelog_client::{
     Admin, AdminError, Client, ClusterConfig, Compression, ConfigChange, ErrorCode, NewTopic, Partitioning, QueueError,
 };
+use tidelog_command::error::{BackupError, CommandError, Interrupted};
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::{Connection, Interrupt, running};
+use tidelog_command::terminal::{Counted, Output, Progress, Table, note, or_dash, printable};
+use tidelog_command::topic_configs::{Configs, unfinished_restore};
 use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tidelog_proto::queue::DLQ_SUFFIX;
-use tidelog_server::RESTORING;
-use tidelog_server::definitions::{ORDINARY_BATCH_BYTES_MAX, TopicConfigKey};
+use tidelog_raft::metadata::RESTORING;
+use tidelog_raft::metadata::{ORDINARY_BATCH_BYTES_MAX, TopicConfigKey};
+use tidelog_records::Totals;
 
 use super::groups;
 use super::manifest::{AMQP_NOTE, Manifest};
 use super::queues::{self, SavedQueue};
 use super::restoring::{Renumbered, Restoring};
-use crate::error::{BackupError, CommandError, Interrupted};
-use crate::options::{Options, Outcome};
-use crate::records::Totals;
-use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{Counted, Output, Progress, Table, note, or_dash, printable};
-use crate::topic_configs::{Configs, unfinished_restore};
 
 #[derive(Clone, Debug)]
 pub(super) struct TopicRestore {

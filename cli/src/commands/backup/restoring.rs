@@ -11,12 +11,12 @@ use std::sync::Arc;
 use tidelog_client::{ConsumedRecord, Producer, TopicName};
 use tidelog_proto::batch::{BATCH_HEADER_BYTES, BatchError, BatchHeader, DecodeLimits, Record, RecordBatch};
 use tidelog_proto::ids::PartitionId;
+use tidelog_records::copy::copy;
+use tidelog_records::deliveries::Deliveries;
+use tidelog_records::totals::Totals;
+use tidelog_records::{Progress, RunError};
 
 pub(super) use self::renumbered::Renumbered;
-use crate::records::copy::copy;
-use crate::records::deliveries::Deliveries;
-use crate::records::totals::Totals;
-use crate::records::{Progress, RunError};
 
 /// A restore in progress.
 pub(super) struct Restoring<'a> {

@@ -16,22 +16,22 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use tidelog_client::{Client, IsolationLevel, Offset, TopicDescription};
-use tidelog_server::definitions::TopicConfigKey;
+use tidelog_command::error::{BackupError, CommandError, Interrupted};
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::{Connection, Interrupt, running};
+use tidelog_command::terminal::{ByteCount, Counted, Output, Progress, note};
+use tidelog_command::topic_configs::{Cleanup, Configs, config, own_configs, unfinished_restore};
+use tidelog_command::views::groups::committed_in;
+use tidelog_command::views::offsets::Place;
+use tidelog_command::views::partitions::{chosen, offsets_at};
+use tidelog_command::views::transactions::{HeldBack, held_back};
+use tidelog_raft::metadata::TopicConfigKey;
+use tidelog_records::Totals;
 
 use super::manifest::{AMQP_NOTE, GroupOffsets, Manifest};
 use super::partition_copy::PartitionCopy;
 use super::partition_files::Layout;
 use super::queues::{self, SavedQueues};
-use crate::error::{BackupError, CommandError, Interrupted};
-use crate::options::{Options, Outcome};
-use crate::records::Totals;
-use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{ByteCount, Counted, Output, Progress, note};
-use crate::topic_configs::{Cleanup, Configs, config, own_configs, unfinished_restore};
-use crate::views::groups::committed_in;
-use crate::views::offsets::Place;
-use crate::views::partitions::{chosen, offsets_at};
-use crate::views::transactions::{HeldBack, held_back};
 
 /// How many partitions are copied at a time. Each has an open file.
 const PARTITIONS_AT_ONCE: usize = 64;

@@ -2,15 +2,14 @@
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
-use tidelog_server::BrokerError;
-use tidelog_server::config::{BrokerConfig, BrokerConfigKey, ConfigValue, Kind, Settings, print_default};
+use tidelog_broker::config::{BrokerConfig, BrokerConfigKey, ConfigValue, Kind, Settings, print_default};
+use tidelog_command::error::CommandError;
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::running;
+use tidelog_console::Schemas;
 use tidelog_server::security::check_files;
 
 use crate::commands::broker::serve::{ConfigFile, LogSettings};
-use crate::console::Schemas;
-use crate::error::CommandError;
-use crate::options::{Options, Outcome};
-use crate::session::running;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
@@ -41,9 +40,7 @@ impl ConfigCommand {
                 Schemas::load(&config)?;
                 LogSettings::from_environment()?;
                 running::run(async {
-                    check_files(&config)
-                        .await
-                        .map_err(|error| CommandError::Broker(Box::new(BrokerError::Security(error))))?;
+                    check_files(&config).await.map_err(|error| CommandError::Broker(Box::new(error)))?;
                     Ok(Outcome::Done)
                 })?;
                 for ignored in settings.ignored_variables() {

@@ -9,19 +9,19 @@ use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tempfile::TempDir;
-use tidelog_server::Broker;
-use tidelog_server::config::{BrokerConfig, Settings, TlsMode};
+use tidelog_broker::config::{BrokerConfig, Settings, TlsMode};
+use tidelog_command::error::CommandError;
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::{Interrupt, running};
+use tidelog_command::terminal::{Output, unoptimised};
+use tidelog_console::{Console, Schemas};
+use tidelog_records::RunError;
+use tidelog_server::{Broker, BrokerError};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::dispatcher::{Dispatch, set_global_default};
 use tracing_subscriber::EnvFilter;
 
 use crate::commands::dev::DevCluster;
-use crate::console::{Console, Schemas};
-use crate::error::CommandError;
-use crate::options::{Options, Outcome};
-use crate::records::RunError;
-use crate::session::{Interrupt, running};
-use crate::terminal::{Output, unoptimised};
 
 /// The log filter to use if neither TIDELOG_LOG nor RUST_LOG is set.
 const DEFAULT_FILTER: &str = "info";
@@ -155,7 +155,7 @@ async fn serve(
     let broker = tokio::select! {
         // Startup can safely be cancelled at any point, because all acknowledged data is already on disk.
         () = interrupt.asked() => return Ok(Outcome::Done),
-        broker = start => broker.map_err(|error| CommandError::Broker(Box::new(error)))?,
+        broker = start => broker.map_err(with_remedy)?,
     };
     let (address, http_address) = (broker.address(), broker.http_address());
     let local_cluster = |data_dir: &_| DevCluster::around(data_dir).map(DevCluster::for_console);
@@ -193,7 +193,7 @@ async fn serve(
         }
     }
     tracing::info!("clean shutdown started; a second signal stops the broker at once");
-    broker.stop().await.map_err(|error| CommandError::Broker(Box::new(error)))?;
+    broker.stop().await.map_err(with_remedy)?;
     tracing::info!("clean shutdown completed");
     Ok(Outcome::Done)
 }
@@ -247,6 +247,17 @@ impl LogSettings {
         // Fails only if a logger is installed already. That logger is kept.
         drop(set_global_default(subscriber));
     }
+}
+
+fn with_remedy(error: BrokerError) -> CommandError {
+    CommandError::Broker(match error {
+        BrokerError::Config(error) => CommandError::Config(error).into(),
+        BrokerError::Bind(bind) if bind.error.kind() == std::io::ErrorKind::AddrInUse => {
+            let remedy = "choose another port with --listen, --http or extra_listen (0 picks a free port)";
+            format!("{} is in use by another process; {remedy}", bind.address).into()
+        }
+        error => error.into(),
+    })
 }
 
 /// Extends each directive for `tidelog_server` to the other crates of the broker.

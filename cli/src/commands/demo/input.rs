@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 use bytes::Bytes;
+use tidelog_command::error::CommandError;
+use tidelog_command::terminal::note;
 
 use super::traffic::TextFile;
-use crate::error::CommandError;
-use crate::terminal::note;
 
 /// If the current directory has less text than this, the demo also reads the crate sources that Cargo has downloaded.
 const ENOUGH_BYTES: u64 = 16 * 1024 * 1024;

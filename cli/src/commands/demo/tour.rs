@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use tempfile::TempDir;
 use tidelog_client::{Client, Compression, IsolationLevel, NewTopic, Offset, OffsetSpec, Position};
+use tidelog_command::terminal::{Output, Progress};
 use tidelog_server::TestCluster;
 use tokio::time::sleep;
 
 use super::input::Input;
 use super::traffic as demo;
 use super::traffic::{Consumed, Ledger, Produced, TOPIC, TourError};
-use crate::terminal::{Output, Progress};
 
 const PARTITIONS: u32 = 6;
 const BROKERS: u32 = 3;

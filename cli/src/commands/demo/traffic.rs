@@ -11,12 +11,12 @@ use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::select_all;
 use tidelog_client::{Consumer, Delivery, ProduceError, Producer, Record};
+use tidelog_records::Progress;
+use tidelog_records::clock::now_ms;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 pub(super) use self::ledger::Ledger;
-use crate::records::Progress;
-use crate::records::clock::now_ms;
 
 /// The topic of the demo.
 pub(super) const TOPIC: &str = "demo";

@@ -3,17 +3,16 @@
 use std::io;
 use std::time::Duration;
 
+use tidelog_broker::access::read_secret_file;
+use tidelog_broker::config::TlsMode;
 use tidelog_client::{Client, ClientBuilder, Credentials, NewToken};
-use tidelog_server::access::read_secret_file;
-use tidelog_server::config::TlsMode;
-use tidelog_server::security::recovery;
+use tidelog_command::error::{CommandError, DevError};
+use tidelog_command::session::connection::shares_broker;
+use tidelog_command::session::dev_cluster::{DevNode, DevState, secrets};
+use tidelog_command::session::sessions::{self, Destination};
+use tidelog_command::session::{Cluster, Connection, state_file};
+use tidelog_port::recovery;
 use tokio::net::TcpStream;
-
-use crate::error::{CommandError, DevError};
-use crate::session::connection::shares_broker;
-use crate::session::dev_cluster::{DevNode, DevState, secrets};
-use crate::session::sessions::{self, Destination};
-use crate::session::{Cluster, Connection, state_file};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 

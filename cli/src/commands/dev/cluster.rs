@@ -7,18 +7,19 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tidelog_client::BrokerId;
+use tidelog_command::error::{CommandError, DevError};
+use tidelog_command::session::dev_cluster::ProcessState;
+use tidelog_command::session::dev_cluster::process::{self, POLL_INTERVAL, ServerProcess, log_path};
+use tidelog_command::session::dev_cluster::settings::{ConfigFile, DevSettings};
+use tidelog_command::session::dev_cluster::variables::{self, Assignment, ShellVariables};
+use tidelog_command::session::dev_cluster::{DevNode, DevState, secrets, store};
+use tidelog_command::session::{Trust, sessions, state_file};
+use tidelog_command::terminal::warn;
+use tidelog_console::{Fault, LocalBroker, LocalCluster};
 use tokio::time::{Instant, sleep};
 
 use super::survey::{self, BrokerState};
 use super::{access, ports, start};
-use crate::console::{Fault, LocalBroker, LocalCluster, ProcessState};
-use crate::error::{CommandError, DevError};
-use crate::session::dev_cluster::process::{self, POLL_INTERVAL, ServerProcess, log_path};
-use crate::session::dev_cluster::settings::{ConfigFile, DevSettings};
-use crate::session::dev_cluster::variables::{self, Assignment, ShellVariables};
-use crate::session::dev_cluster::{DevNode, DevState, secrets, store};
-use crate::session::{Trust, sessions, state_file};
-use crate::terminal::warn;
 
 /// How long a clean shutdown may take before the brokers are killed.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(20);

@@ -10,13 +10,12 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 use serde_json::json;
+use tidelog_command::error::{CommandError, DevError};
+use tidelog_command::session::dev_cluster::DevState;
+use tidelog_command::session::dev_cluster::process::log_path;
+use tidelog_command::session::state_file;
+use tidelog_command::terminal::Output;
 use tokio::time::sleep;
-
-use crate::error::{CommandError, DevError};
-use crate::session::dev_cluster::DevState;
-use crate::session::dev_cluster::process::log_path;
-use crate::session::state_file;
-use crate::terminal::Output;
 
 /// Interval between two checks for new lines.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(100);

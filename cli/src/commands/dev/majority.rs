@@ -1,7 +1,7 @@
 //! Detects a lost quorum of the local cluster.
 
-use crate::session::dev_cluster::DevState;
-use crate::terminal::listed;
+use tidelog_command::session::dev_cluster::DevState;
+use tidelog_command::terminal::listed;
 
 /// Checks whether broker `id` can reach more than half of `members`: those that are up, and not cut off from it.
 ///

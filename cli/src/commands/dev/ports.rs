@@ -3,12 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use tidelog_command::error::DevError;
+use tidelog_command::session::dev_cluster::process::POLL_INTERVAL;
+use tidelog_command::session::dev_cluster::{DevNode, DevState};
+use tidelog_records::platform::is_port_free;
 use tokio::time::{Instant, sleep};
-
-use crate::error::DevError;
-use crate::platform::is_port_free;
-use crate::session::dev_cluster::process::POLL_INTERVAL;
-use crate::session::dev_cluster::{DevNode, DevState};
 
 /// The search for a free main port starts here.
 const FIRST_PORT: u16 = 7420;

@@ -5,17 +5,17 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 
 use serde_json::json;
-use tidelog_server::config::TlsMode;
+use tidelog_broker::config::TlsMode;
+use tidelog_command::error::CommandError;
+use tidelog_command::options::Outcome;
+use tidelog_command::session::dev_cluster::settings::ConfigFile;
+use tidelog_command::session::dev_cluster::variables::{self, ShellVariables};
+use tidelog_command::session::dev_cluster::{DevNode, DevState, secrets};
+use tidelog_command::session::{ChosenBy, Connection};
+use tidelog_command::terminal::{Output, Table, listed, note, or_dash};
 
 use super::majority::lost_majority;
 use super::survey::{self, BrokerState, Survey};
-use crate::error::CommandError;
-use crate::options::Outcome;
-use crate::session::dev_cluster::settings::ConfigFile;
-use crate::session::dev_cluster::variables::{self, ShellVariables};
-use crate::session::dev_cluster::{DevNode, DevState, secrets};
-use crate::session::{ChosenBy, Connection};
-use crate::terminal::{Output, Table, listed, note, or_dash};
 
 const FIRST_STEPS: &str = "  tidelog topic create events -p 6
   echo hello | tidelog produce events

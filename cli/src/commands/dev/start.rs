@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt as _;
 use futures_util::future::try_join_all;
+use tidelog_command::error::{CommandError, DevError};
+use tidelog_command::session::dev_cluster::ProcessState;
+use tidelog_command::session::dev_cluster::process::{self, POLL_INTERVAL, log_path};
+use tidelog_command::session::dev_cluster::settings::DevSettings;
+use tidelog_command::session::dev_cluster::{DevNode, DevState};
+use tidelog_records::RunError;
 use tokio::time::{Instant, sleep};
 
 use super::majority::reaches_majority;
 use super::survey::{self, BrokerState};
-use crate::console::ProcessState;
-use crate::error::{CommandError, DevError};
-use crate::records::RunError;
-use crate::session::dev_cluster::process::{self, POLL_INTERVAL, log_path};
-use crate::session::dev_cluster::settings::DevSettings;
-use crate::session::dev_cluster::{DevNode, DevState};
 
 /// How long a broker may take to become ready.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -2,15 +2,15 @@
 
 use futures_util::future::join_all;
 use tidelog_client::{BrokerId, BrokerStatus, ClusterDescription};
+use tidelog_command::error::{CommandError, DevError};
+use tidelog_command::session::dev_cluster::ProcessState;
+use tidelog_command::session::dev_cluster::{DevNode, DevState};
+use tidelog_command::session::{ANSWER_TIMEOUT, Trust, http};
 use tidelog_server::transport::health::Readiness;
 use tokio::time::timeout;
 
 use super::access;
 use super::majority::reaches_majority;
-use crate::console::ProcessState;
-use crate::error::{CommandError, DevError};
-use crate::session::dev_cluster::{DevNode, DevState};
-use crate::session::{ANSWER_TIMEOUT, Trust, http};
 
 /// The state of a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

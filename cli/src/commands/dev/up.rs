@@ -5,20 +5,20 @@ use std::{env, fs};
 
 use clap::Args;
 use serde_json::json;
+use tidelog_command::error::{CommandError, DevError, UsageError};
+use tidelog_command::flags::values;
+use tidelog_command::session::dev_cluster::ProcessState;
+use tidelog_command::session::dev_cluster::process::{self, POLL_INTERVAL};
+use tidelog_command::session::dev_cluster::settings::{ConfigFile, DevSettings};
+use tidelog_command::session::dev_cluster::variables::{self, Assignment, ShellVariables};
+use tidelog_command::session::dev_cluster::{DevNode, DevState};
+use tidelog_command::terminal::{Output, listed, note};
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{self, DevCluster};
 use super::ports::{self, FIRST_PORT_MAX, Ports};
 use super::survey::{BrokerState, Survey};
 use super::{access, start};
-use crate::console::ProcessState;
-use crate::error::{CommandError, DevError, UsageError};
-use crate::flags::values;
-use crate::session::dev_cluster::process::{self, POLL_INTERVAL};
-use crate::session::dev_cluster::settings::{ConfigFile, DevSettings};
-use crate::session::dev_cluster::variables::{self, Assignment, ShellVariables};
-use crate::session::dev_cluster::{DevNode, DevState};
-use crate::terminal::{Output, listed, note};
 
 /// The number of brokers of a new cluster.
 const DEFAULT_SIZE: u32 = 3;

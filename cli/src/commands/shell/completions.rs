@@ -8,13 +8,12 @@ use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 use clap_complete::{Shell, generate};
 use serde_json::json;
+use tidelog_command::error::CommandError;
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::{Cluster, Connection};
+use tidelog_records::RunError;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
-
-use crate::error::CommandError;
-use crate::options::{Options, Outcome};
-use crate::records::RunError;
-use crate::session::{Cluster, Connection};
 
 /// The environment variable that a shell's completion script sets to request completions.
 const VARIABLE: &str = "TIDELOG_COMPLETE";

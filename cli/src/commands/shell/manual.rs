@@ -5,9 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Command};
 use serde_json::json;
-
-use crate::error::CommandError;
-use crate::options::{Options, Outcome};
+use tidelog_command::error::CommandError;
+use tidelog_command::options::{Options, Outcome};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Manual {

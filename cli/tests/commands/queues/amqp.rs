@@ -6,8 +6,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::{Value, json};
-use tidelog_server::amqp_listing::wire::frame::{PROTOCOL_HEADER, write_method};
-use tidelog_server::amqp_listing::wire::method::Method;
+use tidelog_amqp::listing::wire::frame::{PROTOCOL_HEADER, write_method};
+use tidelog_amqp::listing::wire::method::Method;
 use tidelog_testkit::poll;
 
 use crate::broker::Broker;

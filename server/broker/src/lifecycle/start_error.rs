@@ -12,6 +12,12 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error("{0}")]
     Host(HostError),
+    /// The directory does not belong to a broker.
+    #[error("{} is not the data directory of a broker", dir.display())]
+    NotABroker {
+        /// The directory.
+        dir: std::path::PathBuf,
+    },
     /// The broker's identity, votes or copy of the cluster metadata are damaged or missing.
     #[error(
         "{error}; if the cluster has other brokers, run tidelog cluster replace {broker_id}, then start this broker \

@@ -14,7 +14,8 @@ use reqwest::Url;
 use super::credentials_file::{self, KEY_ID, SECRET_KEY, TOKEN};
 use super::failure::{Failure, causes};
 use super::network::is_loopback;
-use crate::config::{Credentials, Variables};
+use crate::config::Credentials;
+use crate::open::Variables;
 use crate::progress::PATIENCE;
 use crate::threads::Threads;
 

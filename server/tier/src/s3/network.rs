@@ -16,7 +16,7 @@ use object_store::client::{
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 
-use crate::config::{OpenError, variable};
+use crate::open::{OpenError, variable};
 use crate::progress::Progress;
 
 /// Leaves time to try another address of the store.

@@ -9,20 +9,20 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
+use tidelog_admin::amqp::definitions::native_state;
+use tidelog_admin::amqp::management::Management;
+use tidelog_amqp::listing::definitions::{File, NativeState, Request, Step};
+use tidelog_amqp::listing::{Listed, Listing};
 use tidelog_client::{Client, TopicDescription};
+use tidelog_command::error::{AmqpError, BackupError, CommandError};
+use tidelog_command::options::Options;
+use tidelog_command::session::Connection;
+use tidelog_command::terminal::{Counted, Progress, printable};
+use tidelog_command::views::amqp::listing;
 use tidelog_proto::ids::TopicId;
-use tidelog_server::amqp_listing::definitions::{File, NativeState, Request, Step};
-use tidelog_server::amqp_listing::{Listed, Listing};
 
 use super::index::{AMQP_FILE, AmqpQueue, Index, read_verified};
 use super::omissions::Kind;
-use crate::commands::amqp::definitions::native_state;
-use crate::commands::amqp::management::Management;
-use crate::error::{AmqpError, BackupError, CommandError};
-use crate::options::Options;
-use crate::session::Connection;
-use crate::terminal::{Counted, Progress, printable};
-use crate::views::amqp::listing;
 
 /// How often a restore declares the queues again that expire when they are unused.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);

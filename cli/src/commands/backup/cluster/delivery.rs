@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use tidelog_client::{Client, ErrorCode, Name, Queue, QueueError};
+use tidelog_command::error::CommandError;
+use tidelog_command::options::Options;
+use tidelog_command::terminal::{Progress, listed};
 use tidelog_proto::ids::TopicId;
 use tidelog_proto::queue::DLQ_SUFFIX;
 
@@ -12,9 +15,6 @@ use super::omissions::Kind;
 use super::verified::Topic;
 use crate::commands::backup::groups;
 use crate::commands::backup::queues::SavedQueue;
-use crate::error::CommandError;
-use crate::options::Options;
-use crate::terminal::{Progress, listed};
 
 /// The cluster that is being restored.
 pub(super) struct Target<'a> {

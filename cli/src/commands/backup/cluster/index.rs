@@ -7,14 +7,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tidelog_client::TopicName;
+use tidelog_command::error::{BackupError, CommandError};
+use tidelog_command::session::state_file;
+use tidelog_command::topic_configs::Configs;
+use tidelog_records::input::read_to_string;
 
 use super::omissions::Omissions;
 use crate::commands::backup::manifest::{self, CLUSTER_FILE};
 use crate::commands::backup::partition_files::Layout;
-use crate::error::{BackupError, CommandError};
-use crate::records::input::read_to_string;
-use crate::session::state_file;
-use crate::topic_configs::Configs;
 
 pub(super) const ACCESS_FILE: &str = "access.json";
 pub(super) const AMQP_FILE: &str = "amqp.json";

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tidelog_client::{Client, NewTopic, Position, Producer, Record};
+use tidelog_command::error::CommandError;
 use tidelog_proto::ids::TopicId;
-use tidelog_server::definitions::TopicConfigKey;
-
-use crate::error::CommandError;
-use crate::records::RunError;
+use tidelog_raft::metadata::TopicConfigKey;
+use tidelog_records::RunError;
 
 const PREFIX: &str = "__tidelog_restore_";
 

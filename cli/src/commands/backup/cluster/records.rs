@@ -7,24 +7,24 @@ use tidelog_client::{
     Admin, Client, Compression, ConfigChange, IsolationLevel, NewTopic, Offset, Partitioning, Position, QueueError,
     TopicDescription,
 };
+use tidelog_command::error::{BackupError, CommandError};
+use tidelog_command::session::POLL_INTERVAL;
+use tidelog_command::terminal::Progress;
+use tidelog_command::topic_configs::{Configs, own_configs, unfinished_restore};
+use tidelog_command::views::health::is_deleted;
+use tidelog_command::views::offsets::Place;
+use tidelog_command::views::partitions::{chosen, offsets_at};
 use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tidelog_proto::ids::TopicId;
-use tidelog_server::RESTORING;
-use tidelog_server::definitions::TopicConfigKey;
+use tidelog_raft::metadata::RESTORING;
+use tidelog_raft::metadata::TopicConfigKey;
+use tidelog_records::Totals;
 use tokio::time::{sleep, timeout};
 
 use super::journal::{Journal, Step};
 use super::verified::Topic;
 use crate::commands::backup::restore::{Saved, is_tiered_last};
 use crate::commands::backup::restoring::{Renumbered, Restoring};
-use crate::error::{BackupError, CommandError};
-use crate::records::Totals;
-use crate::session::POLL_INTERVAL;
-use crate::terminal::Progress;
-use crate::topic_configs::{Configs, own_configs, unfinished_restore};
-use crate::views::health::is_deleted;
-use crate::views::offsets::Place;
-use crate::views::partitions::{chosen, offsets_at};
 
 /// How long the leaders of a topic may take to learn its new configs.
 const CONFIGS_TIMEOUT: Duration = Duration::from_secs(30);

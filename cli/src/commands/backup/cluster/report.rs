@@ -1,14 +1,14 @@
 //! What the backup and the restore of a cluster print.
 
 use serde_json::json;
+use tidelog_admin::differences::Change;
+use tidelog_command::error::CommandError;
+use tidelog_command::terminal::{Counted, Output, Table, listed, or_dash, printable};
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::text::Timestamp;
 
 use super::omissions::{Kind, Omissions};
 use super::verified::{Topic, Verified};
-use crate::commands::differences::Change;
-use crate::error::CommandError;
-use crate::terminal::{Counted, Output, Table, listed, or_dash, printable};
 
 /// How many names an error lists.
 const NAMES_MAX: usize = 10;

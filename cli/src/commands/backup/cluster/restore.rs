@@ -7,7 +7,14 @@ use std::collections::BTreeMap;
 use std::mem;
 use std::path::PathBuf;
 
+use tidelog_admin::security::transfer;
 use tidelog_client::{AccessMode, Admin, Client};
+use tidelog_command::error::{BackupError, CommandError, Interrupted};
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::{Connection, Interrupt, running};
+use tidelog_command::terminal::{Progress, note};
+use tidelog_command::topic_configs::Configs;
+use tidelog_command::views::amqp::listing;
 
 use super::amqp::Definitions;
 use super::delivery::{Target, omit_suspended_schedules, pause_suspended, set_owners};
@@ -17,13 +24,6 @@ use super::omissions::Kind;
 use super::verified::Verified;
 use super::{records, report, sight};
 use crate::commands::backup::restore::{check_tiering, compacts, is_tiered_last, keep_local};
-use crate::commands::security::transfer;
-use crate::error::{BackupError, CommandError, Interrupted};
-use crate::options::{Options, Outcome};
-use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{Progress, note};
-use crate::topic_configs::Configs;
-use crate::views::amqp::listing;
 
 pub(crate) struct ClusterRestore {
     pub(crate) dir: PathBuf,

@@ -6,17 +6,17 @@ use std::path::PathBuf;
 
 use serde_json::json;
 use tidelog_client::Client;
+use tidelog_command::error::{BackupError, CommandError, Interrupted};
+use tidelog_command::options::{Options, Outcome};
+use tidelog_command::session::{Connection, Interrupt, running};
+use tidelog_command::terminal::{ByteCount, Counted};
+use tidelog_command::topic_configs::own_configs;
 
 use super::index::{ACCESS_FILE, AMQP_FILE, Index, IndexedTopic, TOPICS_DIR, checksum_of, write_json};
 use super::report;
 use super::survey::{Survey, omit_if_deleted};
 use crate::commands::backup::manifest;
 use crate::commands::backup::save::{Copied, Source, TopicBackup, create_dir};
-use crate::error::{BackupError, CommandError, Interrupted};
-use crate::options::{Options, Outcome};
-use crate::session::{Connection, Interrupt, running};
-use crate::terminal::{ByteCount, Counted};
-use crate::topic_configs::own_configs;
 
 pub(crate) struct ClusterBackup {
     pub(crate) dir: PathBuf,

@@ -2,9 +2,8 @@
 //! any other missing permission makes a call fail.
 
 use tidelog_client::{AccessMode, Admin, Caller, Effect, Operation, Resource, ResourcePattern, Rule};
+use tidelog_command::error::{BackupError, CommandError};
 use tidelog_proto::security::{TRANSACTION_PREFIX, VIRTUAL_HOST_PREFIX};
-
-use crate::error::{BackupError, CommandError};
 
 pub(super) async fn check(admin: &Admin, caller: &Caller) -> Result<(), CommandError> {
     if caller.mode != AccessMode::Login {

@@ -6,24 +6,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use tidelog_admin::security::transfer;
 use tidelog_client::{AccessMode, Admin, Client, IsolationLevel, QueueError, TopicDescription};
+use tidelog_command::error::{BackupError, CommandError};
+use tidelog_command::options::Options;
+use tidelog_command::terminal::{Progress, listed};
+use tidelog_command::views::groups::committed_in;
+use tidelog_command::views::health::is_deleted;
+use tidelog_command::views::offsets::Place;
+use tidelog_command::views::partitions::{chosen, offsets_at};
+use tidelog_command::views::queues::{LOOKUP_TIMEOUT, Queues, TopicQueue};
+use tidelog_command::views::transactions::{HeldBack, held_back};
+use tidelog_records::clock::now_ms;
 
 use super::index::{Index, Owner};
 use super::omissions::Kind;
 use super::{amqp, journal, sight};
 use crate::commands::backup::queues::{SavedQueue, SavedQueues, resting};
 use crate::commands::backup::save::Source;
-use crate::commands::security::transfer;
-use crate::error::{BackupError, CommandError};
-use crate::options::Options;
-use crate::records::clock::now_ms;
-use crate::terminal::{Progress, listed};
-use crate::views::groups::committed_in;
-use crate::views::health::is_deleted;
-use crate::views::offsets::Place;
-use crate::views::partitions::{chosen, offsets_at};
-use crate::views::queues::{LOOKUP_TIMEOUT, Queues, TopicQueue};
-use crate::views::transactions::{HeldBack, held_back};
 
 /// What no backup holds.
 const OMISSIONS: [&str; 3] = [

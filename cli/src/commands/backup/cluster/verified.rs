@@ -4,6 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde_json::Value;
+use tidelog_admin::security::transfer::Export;
+use tidelog_command::error::{BackupError, CommandError};
+use tidelog_command::options::Options;
+use tidelog_command::terminal::Progress;
 use tidelog_proto::batch::DecodeLimits;
 use tidelog_proto::queue::DLQ_SUFFIX;
 
@@ -14,10 +18,6 @@ use crate::commands::backup::partition_files::Layout;
 use crate::commands::backup::queues::SavedQueue;
 use crate::commands::backup::restore::Saved;
 use crate::commands::backup::restoring::{Renumbered, visit_batches};
-use crate::commands::security::transfer::Export;
-use crate::error::{BackupError, CommandError};
-use crate::options::Options;
-use crate::terminal::Progress;
 
 pub(super) struct Verified {
     pub(super) index: Index,

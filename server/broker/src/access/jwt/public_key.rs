@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use jsonwebtoken::crypto::rust_crypto::DEFAULT_PROVIDER;
+use jsonwebtoken::crypto::JwtVerifier;
 use jsonwebtoken::{Algorithm, DecodingKey};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -54,7 +54,7 @@ impl PublicKey {
         if !algorithms.contains(&algorithm) || jwk["use"] == "enc" {
             return None;
         }
-        (DEFAULT_PROVIDER.verifier_factory)(&algorithm, &key).ok()?;
+        verifier(algorithm, &key)?;
         Some(Self {
             id: jwk["kid"].as_str().map(str::to_owned),
             fingerprint: fingerprint(
@@ -85,10 +85,19 @@ impl PublicKey {
 
     fn verify(&self, token: &str) -> Option<()> {
         let (signed, signature) = token.rsplit_once('.')?;
-        // The library's own choice of a provider panics if a program that embeds the broker enables a second one.
-        let verifier = (DEFAULT_PROVIDER.verifier_factory)(&self.algorithm, &self.key).ok()?;
-        verifier.verify(signed.as_bytes(), &BASE64.decode(signature).ok()?).ok()
+        verifier(self.algorithm, &self.key)?.verify(signed.as_bytes(), &BASE64.decode(signature).ok()?).ok()
     }
+}
+
+#[cfg(feature = "jwt")]
+fn verifier(algorithm: Algorithm, key: &DecodingKey) -> Option<Box<dyn JwtVerifier>> {
+    // The library's own choice of a provider panics if a program that embeds the broker enables a second one.
+    (jsonwebtoken::crypto::rust_crypto::DEFAULT_PROVIDER.verifier_factory)(&algorithm, key).ok()
+}
+
+#[cfg(not(feature = "jwt"))]
+fn verifier(_: Algorithm, _: &DecodingKey) -> Option<Box<dyn JwtVerifier>> {
+    None
 }
 
 /// Checks the big-endian numbers of an RSA key. The library does so only with each signature.

@@ -1,0 +1,4 @@
+//! Parsers of flag values.
+
+pub mod schemas;
+pub mod values;
