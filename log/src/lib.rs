@@ -57,7 +57,6 @@ mod continuity;
 mod damage;
 pub mod data_dir;
 pub mod environment;
-mod former_names;
 mod identity;
 mod index;
 pub mod inspect;
@@ -82,8 +81,6 @@ pub use compaction::{Compaction, CompactionError, CompactionPlan, CompactionRoun
 pub use config::{CleanupPolicy, ConfigError, LogConfig, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub use continuity::{ChainError, SEAL_PAYLOAD};
 pub use damage::{Damage, Fault};
-#[allow(deprecated, reason = "for programs of the first release")]
-pub use former_names::{BeginningHeld, NewBeginning};
 pub use identity::{LogIdentity, SegmentName};
 pub use index::header::SegmentSummary;
 pub use reader::{LogReader, ReadBatches, ReadError, ReadPlace, SegmentInfo, TimestampOffset};

@@ -326,11 +326,6 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Frees the write buffer. A log that a [`Storage`](crate::storage::Storage) owns has none: all its logs share one.
-    pub fn release_buffers(&mut self) {
-        self.write_buffer.release();
-    }
-
     /// Makes all entries durable and writes the clean-shutdown marker, so that the log can be reopened without
     /// recovery.
     ///

@@ -12,7 +12,6 @@
 //! - [`record_json`]: records as JSON objects
 //! - [`security`]: secrets, rules and logins
 //! - [`text`]: times, durations and sizes as users write them
-//! - [`sorted_map`]: a map and a set of release 0.3.0
 //! - [`api`]: the messages of the network API and, with the features `client` and `server`, its stubs
 //!
 //! Every decoder accepts any input: it returns a typed error, and its time and memory are bounded by the input and its
@@ -66,6 +65,5 @@ pub mod queue;
 pub mod record_json;
 pub mod security;
 pub mod segment_header;
-pub mod sorted_map;
 pub mod text;
 pub mod value;

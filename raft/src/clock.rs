@@ -130,13 +130,6 @@ impl ClusterClock {
         self.read(self.state.read().origin)
     }
 
-    /// The former name of [`ClusterClock::now_ms`] for the start of a delay.
-    #[deprecated(since = "0.5.0", note = "use `now_ms`")]
-    #[must_use]
-    pub fn earliest_ms(&self) -> i64 {
-        self.now_ms()
-    }
-
     /// Returns the time, once this broker has heard the clocks of a majority.
     #[must_use]
     pub fn confirmed(&self) -> Option<ConfirmedTime> {

@@ -493,15 +493,6 @@ impl Host {
         })
         .await
     }
-
-    /// The former name of [`Host::store_lost_time`].
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
-    #[deprecated(since = "0.5.0", note = "use `store_lost_time`")]
-    pub async fn store_clock_jump(&self) -> Result<(), HostError> {
-        self.store_lost_time().await
-    }
 }
 
 /// Opens a group, and closes its log if that fails. A delayed close could run after the caller has reopened the log,

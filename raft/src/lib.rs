@@ -115,8 +115,3 @@ pub use tasks::{Supervisor, TaskPanic, block_in_place_on_this_thread, blocking};
 pub use tidelog_state::metadata::METADATA_LOG;
 pub use tidelog_state::{ReplicaId, coordinator, metadata, queues, tier, transactions};
 pub use whole_log::WholeLog;
-
-/// Calls [`tokio::spawn`]. Kept for programs of release 0.3.0.
-pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> tokio::task::JoinHandle<T> {
-    tokio::spawn(task)
-}

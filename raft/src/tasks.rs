@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::fmt::Display;
 use std::io;
-use std::panic::{AssertUnwindSafe, Location};
+use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -143,18 +143,6 @@ impl Drop for AbortOnDrop {
 }
 
 impl Supervisor {
-    /// Like [`spawn`] with [`TaskKind::Owned`], named after the place of this call. Kept for programs of release 0.4.0.
-    #[track_caller]
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        tokio::spawn(self.watch(task))
-    }
-
-    /// Wraps a task that the caller starts itself. Kept for programs of release 0.4.0.
-    #[track_caller]
-    pub fn watch<F: Future<Output = ()>>(&self, task: F) -> impl Future<Output = ()> + use<F> {
-        contained(Some(self), Location::caller(), task)
-    }
-
     /// Ends the broker with this message, as a panic does.
     pub fn fail(&self, message: String) {
         self.0.send_modify(|first| _ = first.get_or_insert(TaskPanic { message }));

@@ -72,11 +72,6 @@ impl WriteBuffer {
         self.flush(file, position, start)
     }
 
-    /// Frees the memory when a partition is idle.
-    pub(crate) fn release(&mut self) {
-        self.buffer = Vec::new();
-    }
-
     /// Leaves only padding in the buffer, so that the next byte has the same offset within its memory page as
     /// `position_bytes` has within its file page. Returns the length of the padding.
     fn align(&mut self, position_bytes: u64) -> usize {

@@ -15,12 +15,12 @@ use tidelog_state::ReplicaId;
 use tidelog_state::metadata::METADATA_LOG;
 
 use super::{Host, HostError, remove_directory};
+use crate::RunningTime;
 use crate::consensus::log_store::truncated;
 use crate::directory::DirectoryIdentity;
 use crate::metadata_group::MetadataGroup;
 use crate::snapshot::files::state_dir;
 use crate::tasks::blocking;
-use crate::{ConfirmedTime, RunningTime};
 
 /// How many old replicas of one partition a broker keeps. A further rebuild waits until one is deleted.
 const OLD_REPLICAS_MAX: u32 = 8;
@@ -245,23 +245,13 @@ impl Host {
         .await
     }
 
-    /// Deletes the detached records that were saved over a week ago, and returns the number of their files.
+    /// Deletes the detached records that were saved over a week ago, and returns the number of their files. Lost time
+    /// does not count towards the week.
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub async fn expire_truncated_records(&self, now: ConfirmedTime) -> Result<u64, HostError> {
-        self.remove_old_detached(now.ms()).await
-    }
-
-    /// Like [`Host::expire_truncated_records`], but lost time does not count towards the week.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
-    pub async fn expire_aged_truncated_records(&self, now: &RunningTime) -> Result<u64, HostError> {
-        self.remove_old_detached(truncated::counted_now_ms(now)).await
-    }
-
-    async fn remove_old_detached(&self, now_ms: i64) -> Result<u64, HostError> {
+    pub async fn expire_truncated_records(&self, now: &RunningTime) -> Result<u64, HostError> {
+        let now_ms = truncated::counted_now_ms(now);
         let is_old = move |name: &str| name.rsplit_once('_').is_some_and(|(_, name)| truncated::is_old(name, now_ms));
         self.remove_detached(is_old).await
     }

@@ -10,7 +10,6 @@ use tidelog_proto::group::{GroupId, InstanceId, MemberId, TransactionalId};
 use tidelog_proto::ids::{
     BrokerId, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, RaftIndex, TopicId, TopicName,
 };
-use tidelog_proto::sorted_map::SortedMap;
 
 use crate::replica_id::ReplicaId;
 
@@ -184,16 +183,6 @@ impl<T: Stored<S> + Ord, S> Stored<Vec<S>> for BTreeSet<T> {
 
     fn restored(stored: Vec<S>, field: &'static str) -> Result<Self, StoredError> {
         Vec::<T>::restored(stored, field).map(Self::from_iter)
-    }
-}
-
-impl<K: Ord, V: StoredEntry<K, S>, S> Stored<Vec<S>> for SortedMap<K, V> {
-    fn stored(&self) -> Vec<S> {
-        self.iter().map(|(key, value)| value.stored_entry(key)).collect()
-    }
-
-    fn restored(stored: Vec<S>, _: &'static str) -> Result<Self, StoredError> {
-        stored.into_iter().map(V::restored_entry).collect()
     }
 }
 

@@ -103,7 +103,7 @@ mod tests {
     use std::fs;
 
     use super::{KEPT_MS, Offset, is_due};
-    use crate::ConfirmedTime;
+    use crate::RunningTime;
     use crate::cluster_tests::machines::{
         GROUP, append_somewhere, isolate_first, reaches, reconnect, sequenced, three_replicas, until,
     };
@@ -155,7 +155,8 @@ mod tests {
         let detached = || fs::read_dir(host.path().join("truncated")).unwrap().count();
         assert_eq!(detached(), saved.len(), "the records outlast their replica");
         let saved_ms = host.environment().now_ms();
-        let expire = |age_ms: i64| host.expire_truncated_records(ConfirmedTime::assumed(saved_ms + age_ms));
+        let expire =
+            async |age_ms: i64| host.expire_truncated_records(&RunningTime::assumed(saved_ms + age_ms, [])).await;
         fs::write(host.path().join("truncated").join(format!("t_0_0-1-{}.truncated", saved_ms - KEPT_MS)), "").unwrap();
         assert_eq!(expire(0).await.unwrap(), 0);
         assert_eq!(expire(1).await.unwrap(), 1);

@@ -4,13 +4,12 @@ mod configs;
 mod schedule;
 mod share_group;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId};
 use tidelog_proto::security::Name;
-use tidelog_proto::sorted_map::SortedMap;
 
 pub use configs::{
     QUEUE_CONFIGS, QueueConfigError, QueueConfigKey, QueueConfigKind, QueueConfigs, QueuePolicy, canonical_queue_config,
@@ -38,7 +37,7 @@ pub struct Queue {
     /// `None` if the queue was created without a login, or below cluster version 3.
     pub owner: Option<QueueOwner>,
     /// The schedules that submit tasks to the queue, by name.
-    pub schedules: SortedMap<String, Arc<Schedule>>,
+    pub schedules: BTreeMap<String, Arc<Schedule>>,
 }
 
 /// The user with whose permissions a queue reads its topic and writes dead letters.

@@ -155,12 +155,6 @@ impl Settings {
         self.set(key, value.to_owned(), Source::Flag(flag))
     }
 
-    /// Checks whether any source sets `tier_url`.
-    #[must_use]
-    pub fn has_tier_url(&self) -> bool {
-        self.set.contains_key(&BrokerConfigKey::TierUrl)
-    }
-
     /// Checks whether the caller must choose a temporary data directory: `dev` is set, and `data_dir` is not.
     #[must_use]
     pub fn needs_temporary_dir(&self) -> bool {

@@ -39,10 +39,6 @@ pub enum WebhookError {
     /// The text is not an HTTP URL.
     #[error("it must be an address such as http://127.0.0.1:8080/alerts")]
     Form,
-    /// Never returned: brokers support `https`.
-    #[deprecated = "brokers support https"]
-    #[error("https is not supported")]
-    Tls,
     /// The URL contains a user name.
     #[error("it must not hold a user name or a password; put a token into its path, or into alert_webhook_token_file")]
     User,

@@ -11,7 +11,6 @@ use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, PartitionId, TopicId, TopicName};
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::{Name, Operation, Resource};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::CoordinateError;
 use tidelog_raft::coordinator::{CommittedOffset, GroupChange};
 use tidelog_raft::metadata::{
@@ -234,7 +233,7 @@ impl Changes {
         if is_group || state.queue(&source.name).is_some() {
             return Err(ChangeError::NameTaken);
         }
-        let mut schedules = SortedMap::new();
+        let mut schedules = BTreeMap::new();
         for SourceSchedule { schedule, after_ms, last_ms, owner } in source.schedules.clone() {
             let v1::Schedule { name, cron, time_zone, task } = schedule;
             let task = task.unwrap_or_default();

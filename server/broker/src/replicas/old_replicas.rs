@@ -73,7 +73,7 @@ pub(super) async fn run(node: &Node) {
         ticks.tick().await;
         if let Some(now) = node.clock().running().filter(|_| next_expiry <= Instant::now()) {
             next_expiry = Instant::now() + EXPIRY_INTERVAL;
-            match node.host.expire_aged_truncated_records(&now).await {
+            match node.host.expire_truncated_records(&now).await {
                 Ok(files) => node.plane.metrics.removed(Removal::TruncatedFileExpired, files),
                 Err(error) => tracing::warn!(%error, "failed to delete old truncated records, will retry"),
             }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{
     ClusterVersion, ConfigChange, ConfigValue, CreateTopic, Home, MetadataCommand, MetadataState, Origin, Queue,
     QueueOwner, Renumbering, RestoreTopic, Schedule, ScheduleCursor, TopicConfigKey,
@@ -395,7 +394,7 @@ impl TopicRestore<'_> {
                 dead_letter_topic: queue.dead_letter_topic.map(restored_id),
                 configs: queue.configs.altered(&pause).map_err(refused)?,
                 owner: self.owner(state, queue.owner.as_ref()),
-                schedules: SortedMap::new(),
+                schedules: BTreeMap::new(),
             });
         }
         let renumbering = self.node.plane.cold.bucket.is_read_only().then(|| Renumbering {

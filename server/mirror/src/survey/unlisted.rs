@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use tidelog_proto::group::GroupId;
-use tidelog_proto::sorted_map::SortedMap;
 use tidelog_raft::metadata::{MirrorChange, MirrorPhase, Queue};
 
 use super::Offer;
@@ -45,7 +44,7 @@ pub(super) async fn review(
             None if !is_followed && queue.schedules.is_empty() => {}
             _ if !is_followed && !is_deleted(source, copy).await? => {}
             None if !is_followed => {
-                let queue = Queue { schedules: SortedMap::new(), ..Queue::clone(queue) };
+                let queue = Queue { schedules: BTreeMap::new(), ..Queue::clone(queue) };
                 changes.push((name, MirrorChange::CopyQueue { queue }));
             }
             // The name belongs to a new queue on another topic, or the mirror no longer selects it.

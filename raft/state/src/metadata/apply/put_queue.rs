@@ -1,11 +1,11 @@
 //! Creation, configuration and deletion of queues.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::TopicId;
 use tidelog_proto::security::Name;
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::{MetadataError, MetadataLimit, MetadataOutcome, MetadataState, check_configs_bytes};
 use crate::metadata::command::PutQueue;
@@ -65,7 +65,7 @@ impl MetadataState {
                     dead_letter_topic: command.dead_letter_topic,
                     configs,
                     owner: command.owner.clone(),
-                    schedules: SortedMap::new(),
+                    schedules: BTreeMap::new(),
                 }
             }
         };

@@ -1,10 +1,10 @@
 //! Creates topics, queues, schedules and users again from what the store has of them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{ProducerId, TopicId};
-use tidelog_proto::sorted_map::SortedMap;
 
 use super::{Applied, MetadataError, MetadataLimit, MetadataOutcome, MetadataState, PRODUCER_IDS_END};
 use crate::metadata::security::Security;
@@ -29,7 +29,7 @@ impl MetadataState {
             next.own_objects(cluster, topic_id, &command.owned)?;
         }
         for queue in &command.queues {
-            next.restore_queue(Queue { topic_id, schedules: SortedMap::new(), ..queue.clone() })?;
+            next.restore_queue(Queue { topic_id, schedules: BTreeMap::new(), ..queue.clone() })?;
         }
         next.next_producer_id = ProducerId::new(next.next_producer_id.get().max(command.producer_floor));
         let tier = Arc::make_mut(&mut next.tier);

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, TopicId};
 use tidelog_proto::security::Name;
-use tidelog_proto::sorted_map::SortedMap;
 
 use crate::metadata::security::Security;
 use crate::metadata::{ConfigChange, MetadataError, MetadataLimit, MetadataState, MirrorError, MirrorPhase, Queue};
@@ -72,7 +71,7 @@ impl MetadataState {
             let queue = Queue {
                 starts: positions.get(&resting.name).unwrap_or(&resting.starts).clone(),
                 configs: resting.configs.altered(&restoring)?,
-                schedules: SortedMap::new(),
+                schedules: BTreeMap::new(),
                 ..Queue::clone(&resting)
             };
             self.start_queue(queue, ends)?;
