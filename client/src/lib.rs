@@ -42,7 +42,7 @@
 //! ```
 
 #![forbid(unsafe_code)]
-// A released type that is exhaustive can never grow: see tests/compat/README.md.
+// An exhaustive type cannot grow without breaking programs: see tests/compat/README.md.
 #![deny(clippy::exhaustive_enums, clippy::exhaustive_structs)]
 
 mod aborts;

@@ -170,8 +170,7 @@ impl Filter {
         }
     }
 
-    /// Checks whether a pattern needs brokers of release 0.4.0 or later: it ignores the case of Unicode text, has a
-    /// class such as `\p{L}`, or is large.
+    /// Checks whether a pattern ignores the case of Unicode text, has a class such as `\p{L}`, or is large.
     #[must_use]
     pub const fn has_extended_patterns(&self) -> bool {
         self.has_extended_patterns

@@ -118,9 +118,6 @@ impl Broker {
         for ignored in settings.ignored_variables() {
             tracing::warn!("{ignored}");
         }
-        if let Err(error) = BrokerConfig::check_strictly(settings) {
-            tracing::warn!("{error}; until then, a new topic is rejected unless it sets its number of partitions");
-        }
 
         let mut ports = Ports::bind(&config, &machine).map_err(BrokerError::Bind)?;
         let extra = extra_addresses(&config, &ports)?;

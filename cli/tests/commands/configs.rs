@@ -49,16 +49,11 @@ fn config_check_rejects_the_configs_that_serve_rejects() {
 
 /// Regression test: values up to 10,000 passed the check, although no topic can have more than 4,096 partitions.
 #[test]
-fn too_many_default_partitions_fail_the_check_but_not_the_start() {
+fn too_many_default_partitions_fail_the_check_and_the_start() {
     assert_eq!(check("data_dir = 'd'", "num_partitions=4096").code, 0);
     check("data_dir = 'd'", "num_partitions=4097").is_refused("to 4096");
     let dir = memory_dir();
-    Run::of(&mut serve(&dir.path().join("data"), "num_partitions=10001")).is_refused("to 4096");
-    let mut command = serve(&dir.path().join("data"), "num_partitions=10000");
-    command.stderr(std::fs::File::create(dir.path().join("log")).unwrap());
-    let broker = Broker::start_by(command, dir);
-    assert!(std::fs::read_to_string(broker.path("log")).unwrap().contains("num_partitions"));
-    broker.done("topic create t -p 1");
+    Run::of(&mut serve(&dir.path().join("data"), "num_partitions=4097")).is_refused("to 4096");
 }
 
 #[test]

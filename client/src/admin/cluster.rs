@@ -164,7 +164,7 @@ pub struct DataDirStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskCheck {
-    /// Whether the broker has tried to write. Brokers before 0.3.0 do not.
+    /// Whether the broker has tried to write.
     pub is_checked: bool,
     /// Whether the broker rejects records for lack of disk space.
     pub is_full: bool,
@@ -238,7 +238,7 @@ impl Admin {
     }
 
     /// Returns the alerts of a broker that make the cluster unhealthy, such as a wrong clock. Unlike
-    /// [`BrokerStatus::alerts`], they end with their cause. Brokers before 0.4.0 report none.
+    /// [`BrokerStatus::alerts`], they end with their cause.
     ///
     /// # Errors
     /// If the broker does not exist or does not answer.

@@ -26,7 +26,7 @@ impl Admin {
     /// Returns the configs of the cluster, ordered by key.
     ///
     /// # Errors
-    /// If the broker is older than 0.4.0, or no broker answers.
+    /// If no broker answers.
     pub async fn describe_cluster_configs(&self) -> Result<Vec<ClusterConfig>, AdminError> {
         let request = v1::DescribeClusterConfigsRequest {};
         let read = |answer: v1::DescribeClusterConfigsResponse| Ok(answer.configs.into_iter().map(config).collect());

@@ -124,7 +124,7 @@ impl Admin {
     }
 
     /// Returns the offsets that groups have committed in a topic, by group and partition. Makes one call for each
-    /// coordinating broker, or one for each group at brokers before 0.4.0.
+    /// coordinating broker, or one for each group if the offsets exceed the size of a message.
     ///
     /// # Errors
     /// If any coordinator is offline or does not answer.

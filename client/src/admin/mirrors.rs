@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use tidelog_proto::api::v1::{self, mirrors_client};
 use tokio::time::Instant;
-use tonic::Code;
 
 use self::description::{MirrorDescription, MirrorListing, MirrorSettings, MirroredPartition};
 use super::{Admin, AdminError, Subject};
-use crate::CallError;
 use crate::admin::difference::Difference;
 use crate::cluster::Target;
 
@@ -110,7 +108,7 @@ impl Admin {
     /// Checks a new mirror like [`Admin::create_mirror`], and lists the topics that are in its way. Changes nothing.
     ///
     /// # Errors
-    /// The brokers are older than 0.5.0, one cannot reach the source, or the mirror would form a loop.
+    /// A broker cannot reach the source, or the mirror would form a loop.
     pub async fn plan_replacement(&self, name: &str, settings: MirrorSettings) -> Result<Replacement, AdminError> {
         let request = v1::PlanReplacementRequest { name: name.to_owned(), settings: Some(settings.into_message()) };
         let read = |v1::PlanReplacementResponse { topics, differences }| {
@@ -134,15 +132,7 @@ impl Admin {
     pub async fn list_mirrors(&self) -> Result<Vec<MirrorListing>, AdminError> {
         let read = |answer: v1::ListMirrorsResponse| Ok(answer.mirrors.into_iter().map(MirrorListing::read).collect());
         let request = v1::ListMirrorsRequest {};
-        match self.about(Subject::Cluster, Target::Any, mirrors_client::LIST_MIRRORS, request, read).await {
-            // Brokers before 0.4.0 have no mirrors.
-            Err(AdminError::Call(CallError::Status { grpc_status, .. }))
-                if grpc_status == Code::Unimplemented as i32 =>
-            {
-                Ok(Vec::new())
-            }
-            listed => listed,
-        }
+        self.about(Subject::Cluster, Target::Any, mirrors_client::LIST_MIRRORS, request, read).await
     }
 
     /// Reports the progress of a mirror.

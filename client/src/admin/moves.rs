@@ -7,7 +7,7 @@ use tidelog_proto::ids::{BrokerId, PartitionId};
 use super::{Admin, AdminError, Subject, done, only, topic_name, topic_ref};
 use crate::cluster::Target;
 
-/// A partition whose replicas are being moved or rebuilt. Brokers before 0.4.0 leave both lists empty.
+/// A partition whose replicas are being moved or rebuilt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionMove {

@@ -33,7 +33,7 @@ impl Client {
         // Unlike an addition, this cannot overflow.
         let deadline = sleep(timeout).deadline();
         let mut described = self.describe_together(queues, deadline).await;
-        // These have a new leader, or one before 0.4.0.
+        // These have a new leader.
         let mut lookups = Vec::new();
         for queue in queues.iter().filter(|queue| !described.contains_key(&queue.name)) {
             lookups.push(self.describe_alone(queue));
@@ -45,7 +45,7 @@ impl Client {
         described
     }
 
-    /// Lists the queues that may have schedules. Brokers before 0.4.0 list all queues.
+    /// Lists the queues that may have schedules.
     ///
     /// # Errors
     /// If the call fails.

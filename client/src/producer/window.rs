@@ -229,8 +229,7 @@ impl<T: Default> Window<T> {
 
         match error.code {
             // Both codes mean that this try has not stored the batch. A true duplicate is acknowledged with its offset,
-            // because a broker remembers as many batches as a window has in flight. Brokers up to 0.3.0 answer
-            // `DuplicateSequence` for any lower sequence, even if they have never stored it.
+            // because a broker remembers as many batches as a window has in flight.
             Some(ErrorCode::OutOfOrderSequence | ErrorCode::DuplicateSequence) if self.is_idempotent => {
                 // The broker lacks an earlier batch. That is expected if an earlier batch has just failed. But if this
                 // is the oldest unacknowledged batch, the broker has lost acknowledged records, and a new epoch is

@@ -130,10 +130,6 @@ impl Queue {
         let request =
             v1::PutQueueRequest { name, dead_letter_topic, attach_dead_letter_topic: true, ..Default::default() };
         let queue = self.cluster.call(Target::Any, queues_client::PUT_QUEUE, request).await?.queue.unwrap_or_default();
-        // A broker of 0.2.0 ignores the request.
-        if queue.dead_letter_topic.as_deref().unwrap_or_default() != topic {
-            return Err(self.malformed(FieldError::Missing { field: "queue.dead_letter_topic" }));
-        }
         Self::listed(Arc::clone(&self.cluster), queue.into())
     }
 
@@ -236,12 +232,11 @@ pub(crate) async fn list_pages(cluster: &Cluster, only_scheduled: bool) -> Resul
     let mut queues: Vec<v1::QueueListing> = Vec::new();
     loop {
         let after = queues.last().map_or_default(|queue| queue.name.clone());
-        let request = v1::ListQueuesRequest { after: Some(after.clone()), only_scheduled };
+        let request = v1::ListQueuesRequest { after: Some(after), only_scheduled };
         let page = cluster.call(Target::Any, queues_client::LIST_QUEUES, request).await?;
-        let count_before = queues.len();
-        // A broker before 0.4.0 repeats the earlier pages.
-        queues.extend(page.queues.into_iter().filter(|queue| queue.name > after));
-        if !page.has_more || queues.len() == count_before {
+        let is_last = !page.has_more || page.queues.is_empty();
+        queues.extend(page.queues);
+        if is_last {
             return Ok(queues);
         }
     }

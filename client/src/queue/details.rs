@@ -14,7 +14,7 @@ pub struct QueueDetails {
     pub listing: QueueListing,
     /// What [`Queue::owner`](super::Queue::owner) returns for it.
     pub owner: Option<QueueOwner>,
-    /// The protocol whose clients and policies define the queue, such as `amqp`. Brokers before 0.5.0 name none.
+    /// The protocol whose clients and policies define the queue, such as `amqp`.
     pub managed_by: Option<String>,
     /// Whether that protocol has created the topic for the queue, and deletes both together.
     pub owns_topic: bool,

@@ -99,7 +99,6 @@ impl Job {
 
     /// Hands the record back for redelivery after `delay`, because it cannot be processed yet. This is a release that
     /// never counts as a failed attempt, so only expiry and retention end a record that is snoozed again and again.
-    /// Brokers of 0.2.0 ignore the delay.
     ///
     /// # Errors
     /// See [`Job::retry_after`].

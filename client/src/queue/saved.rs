@@ -45,7 +45,7 @@ impl Queue {
     /// Returns the delivery state of a partition. Records that members hold count as unsettled.
     ///
     /// # Errors
-    /// If the queue is deleted, the broker is older than 0.3.0, or a call fails.
+    /// If the queue is deleted, or a call fails.
     pub async fn export_state(&self, partition: u32) -> Result<DeliveryState, QueueError> {
         let leader = self.leader(partition).await?;
         let mut state = DeliveryState::default();

@@ -87,7 +87,7 @@ impl Queue {
     /// Lists the schedules, by name.
     ///
     /// # Errors
-    /// If the queue is deleted, the broker is older than 0.3.0, or the call fails.
+    /// If the queue is deleted, or the call fails.
     pub async fn schedules(&self) -> Result<Vec<ScheduleListing>, QueueError> {
         let request = v1::ListSchedulesRequest { queue: self.name().to_owned() };
         let listed = self.cluster.call(Target::Any, queues_client::LIST_SCHEDULES, request).await?;

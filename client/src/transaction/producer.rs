@@ -11,7 +11,6 @@ use tidelog_proto::group::TransactionalId;
 use tidelog_proto::ids::{PartitionId, ProducerEpoch, ProducerId, TopicName};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 use super::Transaction;
 use super::error::{AbortCause, TransactionError, fences};
@@ -66,7 +65,7 @@ impl TransactionalProducerBuilder {
             nonce: fastrand::u64(1..),
         };
         let response = cluster.call(Target::Leader(&coordinator.0, coordinator.1), INIT_TRANSACTIONS, request).await;
-        let first = response.map_err(explain_unimplemented).and_then(|response| checked(cluster, response.transaction));
+        let first = response.and_then(|response| checked(cluster, response.transaction));
         let (current, identity) = first.map_err(TransactionError::Call)?;
         Ok(TransactionalProducer {
             records,
@@ -312,17 +311,6 @@ impl TransactionalProducer {
 fn says_aborted(error: &BrokerError) -> bool {
     error.code == Some(ErrorCode::InvalidTxnState)
         || error.extended_code() == Some(ExtendedErrorCode::TransactionAbortable)
-}
-
-/// Explains the status with which a broker of release 0.2.0 answers the calls of transactions.
-fn explain_unimplemented(error: CallError) -> CallError {
-    match error {
-        CallError::Status { address, grpc_status, .. } if grpc_status == Code::Unimplemented as i32 => {
-            let message = "transactions need cluster version 3; upgrade all brokers, then run: tidelog cluster upgrade";
-            CallError::Refused { address, error: BrokerError::of_code(ErrorCode::InvalidRequest, message) }
-        }
-        error => error,
-    }
 }
 
 /// Checks the transaction in a response. Returns it with its producer id and epoch.

@@ -6,7 +6,7 @@ use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ast::parse::Parser;
 use regex_syntax::ast::{self, Ast, ClassSetBinaryOp, ClassSetItem, Flag, Flags, Visitor};
 
-/// The compiled size up to which a pattern is small. Release 0.3.0 accepts no others.
+/// The compiled size up to which a pattern is small.
 const SMALL_BYTES_MAX: usize = 256 * 1024;
 
 /// The maximum compiled size of a pattern. Each `\w` takes about 50 KB.
@@ -61,7 +61,7 @@ impl Patterns {
         }
     }
 
-    /// Checks whether release 0.3.0 may refuse one of the patterns.
+    /// Checks whether one of the patterns is large, or needs Unicode's tables.
     pub(super) const fn are_extended(&self) -> bool {
         self.needs_tables || self.large_count > 0
     }

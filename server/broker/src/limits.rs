@@ -3,7 +3,7 @@
 /// The largest message in either direction, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 17 * 1024 * 1024;
 
-/// The largest message that clients of 0.3.0 accept. Records exceed it only if their topic allows so large a batch.
+/// The largest message with ordinary batches. Records exceed it only if their topic allows so large a batch.
 pub const ORDINARY_MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The largest message that the gRPC libraries of most languages accept by default.

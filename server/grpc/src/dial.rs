@@ -82,12 +82,7 @@ async fn handshake(gate: &Gate, connector: &Connector, endpoint: Endpoint, to: B
     let mut client = TrustClient::new(channel.clone());
     let (broker_id, nonce) = (gate.config.node_id.get(), random::<32>().to_vec().into());
     let request = peer::ChallengeRequest { broker_id, to_broker_id: to.get(), nonce };
-    let response = match client.challenge(request.clone()).await {
-        Ok(response) => response.into_inner(),
-        // A broker of the first release has no secret.
-        Err(status) if status.code() == Code::Unimplemented => peer::ChallengeResponse::default(),
-        Err(status) => return Err(status),
-    };
+    let response = client.challenge(request.clone()).await?.into_inner();
     let transcript = transcript(&request, &response);
     let keys =
         gate.secret.get().into_iter().flat_map(|it| it.keys(Purpose::ReceiverProof).zip(it.keys(Purpose::CallerProof)));
@@ -141,7 +136,7 @@ pub async fn redeem(
                 Ok(response) => {
                     return unseal(&token, response.get_ref()).ok_or_else(|| refused("the answer is forged"));
                 }
-                Err(status) if matches!(status.code(), Code::Unauthenticated | Code::Unimplemented) => {
+                Err(status) if status.code() == Code::Unauthenticated => {
                     return Err(refused(status.message()));
                 }
                 Err(status) if round % 10 == 0 => {

@@ -18,7 +18,7 @@ use tidelog_broker::mirrors::SourceTopic;
 use tidelog_client::QueueListing;
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::{Name, Operation, Resource};
-use tidelog_raft::metadata::{ClusterVersion, MetadataState, MirrorChange, MirrorPhase, TopicConfigs};
+use tidelog_raft::metadata::{MetadataState, MirrorChange, MirrorPhase, TopicConfigs};
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::deletions::DECLARED_AGAIN;
@@ -283,10 +283,7 @@ impl Survey<'_> {
 
     async fn copy_queues(&mut self, offer: &Offer) -> Result<Differences, SurveyError> {
         let Self { run, source, queues, standby, problems, .. } = self;
-        let scope = QueueScope {
-            has_image: run.changes.state().cluster_version() >= Some(ClusterVersion::FIFTH),
-            users: &standby.as_ref().map_or_default(|standby| standby.users.clone()),
-        };
+        let scope = QueueScope { users: &standby.as_ref().map_or_default(|standby| standby.users.clone()) };
         match &self.kind {
             Kind::Tidelog(native) => queues.copy(run, source, native, offer, scope, problems).await,
             Kind::Kafka if !run.changes.definition.groups.is_empty() => {

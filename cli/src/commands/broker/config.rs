@@ -36,7 +36,6 @@ impl ConfigCommand {
                 let mut settings = check.file.settings()?;
                 let _deleted_at_the_end = super::serve::temporary_data_dir(&mut settings)?;
                 let config = BrokerConfig::new(&settings)?;
-                BrokerConfig::check_strictly(&settings)?;
                 Schemas::load(&config)?;
                 LogSettings::from_environment()?;
                 running::run(async {

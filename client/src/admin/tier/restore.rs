@@ -59,7 +59,7 @@ pub struct RestoreReport {
     pub amqp_entry_count: u32,
     /// What is not as it was.
     pub warnings: Vec<String>,
-    /// The same, each with its kind; empty if the brokers are older than 0.5.0.
+    /// The same, each with its kind.
     pub differences: Vec<Difference>,
 }
 

@@ -1,9 +1,5 @@
 //! Validates a broker's configs, individually and against each other.
 
-use std::ops::RangeInclusive;
-
-use tidelog_raft::metadata::{MetadataLimit, parse_quantity};
-
 use super::error::ConfigError;
 use super::jwt_issuers;
 use super::parse::GRPC_PORT;
@@ -11,9 +7,6 @@ use super::settings::{Settings, Source};
 use super::table::{BrokerConfig, BrokerConfigKey as Key};
 use super::tls_mode::TlsMode;
 use super::value::{ValueProblem, advertised_address};
-
-/// The values of `num_partitions` that no topic can have, but with which released brokers start.
-const TOLERATED_PARTITIONS: RangeInclusive<u64> = MetadataLimit::PartitionsPerTopic.allowed() + 1..=10_000;
 
 impl BrokerConfig {
     /// Parses and checks all configs.
@@ -23,13 +16,7 @@ impl BrokerConfig {
     pub fn new(settings: &Settings) -> Result<Self, ConfigError> {
         let refused = |(key, problem)| refused(settings, key, problem);
         settings.get(Key::JwtIssuers).map(|(text, _)| jwt_issuers::parse(text)).transpose()?;
-        let tolerated = tolerated_partitions(settings);
-        let text = |key| match key {
-            Key::NumPartitions if tolerated.is_some() => key.default_value(),
-            _ => settings.get(key).map(|(text, _)| text),
-        };
-        let mut config = Self::parse(text).map_err(refused)?;
-        config.num_partitions = tolerated.unwrap_or(config.num_partitions);
+        let mut config = Self::parse(|key| settings.get(key).map(|(text, _)| text)).map_err(refused)?;
         // `advertise` defaults to the port of `listen`. With port 0, the actual port is not known yet, so use the
         // standard port.
         let port = if config.listen.port() == 0 { GRPC_PORT } else { config.listen.port() };
@@ -46,15 +33,6 @@ impl BrokerConfig {
         config.check_listeners().map_err(|(key, problem)| refused((key, Some(problem))))?;
         config.check_companions()?;
         config.check_jwt_issuers().map(|()| config)
-    }
-
-    /// Rejects the invalid values that [`BrokerConfig::new`] accepts because an earlier release did.
-    ///
-    /// # Errors
-    /// `num_partitions` exceeds the limit of a topic.
-    pub fn check_strictly(settings: &Settings) -> Result<(), ConfigError> {
-        let error = |_| Err(refused(settings, Key::NumPartitions, Some(ValueProblem::Kind)));
-        tolerated_partitions(settings).map_or(Ok(()), error)
     }
 
     /// Rejects a config that would have no effect without another.
@@ -78,11 +56,6 @@ impl BrokerConfig {
         let lacking = needs.into_iter().find(|((_, is_set), (_, has_other))| *is_set && !has_other);
         lacking.map_or(Ok(()), |((key, _), (needs, _))| Err(ConfigError::Incomplete { key, needs }))
     }
-}
-
-fn tolerated_partitions(settings: &Settings) -> Option<u32> {
-    let count = parse_quantity(settings.get(Key::NumPartitions)?.0, Key::NumPartitions.unit())?;
-    u32::try_from(count).ok().filter(|_| TOLERATED_PARTITIONS.contains(&count))
 }
 
 fn refused(settings: &Settings, key: Key, problem: Option<ValueProblem>) -> ConfigError {

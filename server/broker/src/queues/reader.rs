@@ -38,7 +38,7 @@ const SIMULTANEOUS_MS: i64 = 2_000;
 /// fit into a gRPC message.
 const RECORD_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 16 * 1024;
 
-/// The same in a topic with ordinary batches, whose members may be clients of 0.3.0.
+/// The same in a topic with ordinary batches.
 const ORDINARY_RECORD_BYTES_MAX: usize = ORDINARY_MESSAGE_BYTES_MAX - 16 * 1024;
 
 /// Reads the records of one partition, and evaluates them with the filter and configs of one queue.

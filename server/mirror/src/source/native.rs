@@ -34,8 +34,6 @@ const QUEUES_AT_ONCE: usize = 8;
 /// What a mirror copies of queues, beside their definitions and first unsettled offsets.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct QueueScope<'a> {
-    /// Whether this cluster has an image for the delivery state.
-    pub(crate) has_image: bool,
     /// The users that a promotion imports, and that can therefore remain owners.
     pub(crate) users: &'a BTreeSet<Name>,
 }
@@ -151,10 +149,7 @@ impl Native {
             if settled > 0 {
                 let message =
                     format!("up to {settled} settled jobs will run again, because an earlier one is unsettled");
-                let remedy = match scope.has_image {
-                    true => "its state is too large to copy; let the workers finish the earlier jobs at the source",
-                    false => "to copy the whole state of queues, run: tidelog cluster upgrade",
-                };
+                let remedy = "its state is too large to copy; let the workers finish the earlier jobs at the source";
                 differences
                     .add(Difference::change("queue-state", message, remedy).of_group(&queue.name), [&queue.topic]);
             }
@@ -174,8 +169,8 @@ impl Native {
         let queue = self.0.listed_queue(listing.clone())?;
         let schedules = if has_schedules { queue.schedules().await? } else { Vec::new() };
         let set = listing.configs.iter().filter(|(_, (_, is_default))| !is_default);
-        let delivery = delivery(&queue, described, scope).await?;
-        let bytes = Some(delivery.to_bytes()).filter(|bytes: &Bytes| scope.has_image && bytes.len() <= PART_BYTES_MAX);
+        let delivery = delivery(&queue, described).await?;
+        let bytes = Some(delivery.to_bytes()).filter(|bytes: &Bytes| bytes.len() <= PART_BYTES_MAX);
         Ok(SourceQueue {
             name: GroupId::new(listing.name.as_str())?,
             topic: TopicName::new(listing.topic.as_str())?,
@@ -207,10 +202,10 @@ impl QueueScope<'_> {
 }
 
 /// Reads the delivery state of a queue. Only a partition with unsettled jobs needs a call.
-async fn delivery(queue: &Queue, described: &QueueDescription, scope: QueueScope<'_>) -> Result<Delivery, NativeError> {
+async fn delivery(queue: &Queue, described: &QueueDescription) -> Result<Delivery, NativeError> {
     let mut partitions = Vec::new();
     for it in &described.partitions {
-        partitions.push(if scope.has_image && it.first_unsettled_offset < it.end_offset {
+        partitions.push(if it.first_unsettled_offset < it.end_offset {
             PartitionDelivery::of(&queue.export_state(it.partition).await?)
         } else {
             PartitionDelivery::starting_at(it.first_unsettled_offset)

@@ -94,7 +94,7 @@ impl Standby {
                     None
                 }
                 Err(Unreadable::TooOld) => {
-                    let remedy = "upgrade the source to 0.5.0, and run there: tidelog cluster upgrade";
+                    let remedy = "run at the source: tidelog cluster upgrade";
                     differences.add_general(Difference::change("logins", missing, remedy));
                     None
                 }

@@ -7,7 +7,6 @@ use tidelog_client::{
 use tidelog_proto::api::v1::{self, mirrors_client};
 use tidelog_proto::security::AMQP_TOPIC;
 use tokio::time::timeout;
-use tonic::Code;
 
 use super::{Native, TIMEOUT};
 
@@ -16,7 +15,7 @@ use super::{Native, TIMEOUT};
 pub(crate) enum Unreadable {
     /// The source's user lacks a permission, or the connection lacks TLS. The string is the source's own message.
     Denied(String),
-    /// The source's release or cluster version lacks the call.
+    /// The source runs 0.5.0, but has not raised its cluster version.
     TooOld,
     /// A later attempt may succeed.
     Failed(ReadFailure),
@@ -108,7 +107,6 @@ impl From<CallError> for Unreadable {
     fn from(error: CallError) -> Self {
         match &error {
             CallError::Refused { error, .. } => error.into(),
-            CallError::Status { grpc_status, .. } if *grpc_status == Code::Unimplemented as i32 => Self::TooOld,
             _ => failed(error),
         }
     }
