@@ -5,6 +5,7 @@
 //!   Unix seconds and milliseconds
 //! - [`parse_duration`]: `500ms`, `1h30m`, `7d`, `1.5 hours`; also a bare number, if the caller gives a default unit
 //! - [`parse_size`]: `4096`, `64KiB`, `1GB`, `1.5 MB`, `5M`
+//! - [`decode_file`]: the bytes of a file in UTF-8 or UTF-16
 //!
 //! [`Timestamp`], [`DurationText`] and [`SizeText`] format times, durations and sizes. Their output can be parsed again
 //! by the functions above.
@@ -24,9 +25,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-mod calendar;
 mod counted;
 mod duration;
+mod encoding;
 mod quantity;
 mod size;
 mod time;
@@ -34,6 +35,7 @@ mod timestamp;
 
 pub use counted::Counted;
 pub use duration::{DurationError, DurationText, annotated_ms, parse_duration};
+pub use encoding::{decode_file, without_bom};
 pub use size::{SizeError, SizeText, annotated_bytes, parse_size};
 pub use time::{Basis, Clock, ParsedTime, TimeError, parse_time};
 pub use timestamp::Timestamp;

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
+use crate::text::decode_file;
+
 /// A password or token. It prints as `***`, cannot be compared with `==`, and is wiped when it is dropped.
 #[derive(Clone)]
 pub struct Secret(Zeroizing<String>);
@@ -60,8 +62,8 @@ impl SecretFile<'_> {
         if self.bytes.len() as u64 > Self::BYTES_MAX {
             return Err(SecretFileError::TooLarge { path: path() });
         }
-        let text = Zeroizing::new(decoded(self.bytes).ok_or_else(|| SecretFileError::NotText { path: path() })?);
-        match text.trim_start_matches('\u{feff}').trim() {
+        let text = Zeroizing::new(decode_file(self.bytes).ok_or_else(|| SecretFileError::NotText { path: path() })?);
+        match text.trim() {
             "" => Err(SecretFileError::Empty { path: path() }),
             text => Ok(Secret::new(text)),
         }
@@ -72,16 +74,6 @@ impl fmt::Debug for SecretFile<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SecretFile").field("path", &self.path).finish_non_exhaustive()
     }
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes.
-fn decoded(bytes: &[u8]) -> Option<String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok().filter(|text| !text.contains('\0')),
-    };
-    char::decode_utf16(bytes.as_chunks().0.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 /// A file with a secret cannot be used.

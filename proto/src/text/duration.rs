@@ -3,28 +3,22 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::quantity;
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
 
 const SECOND_MS: u64 = 1000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// The units, each with the lower-case names that it can be written as.
-const UNITS: [(&[&str], u64); 6] = [
-    (&["ms", "msec", "msecs", "millis", "millisecond", "milliseconds"], 1),
-    (&["s", "sec", "secs", "second", "seconds"], SECOND_MS),
-    (&["m", "min", "mins", "minute", "minutes"], MINUTE_MS),
-    (&["h", "hr", "hrs", "hour", "hours"], HOUR_MS),
-    (&["d", "day", "days"], DAY_MS),
-    (&["w", "week", "weeks"], 7 * DAY_MS),
-];
-
 /// A text is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     /// The text is not a sequence of numbers with units.
-    #[error("{text:?} is not a duration; write for example 500ms, 90s, 1h30m or 7d")]
+    #[error(
+        "{text:?} is not a duration; write for example 500ms, 90s, 1h30m or 7d; the units are w, d, h, m (minutes), s \
+         and ms, in this order, and days and weeks take whole numbers"
+    )]
     Form {
         /// The invalid text.
         text: String,
@@ -35,33 +29,21 @@ pub enum DurationError {
         /// The invalid text.
         text: String,
     },
-    /// The unit does not exist, or has no fixed length.
-    #[error("{text:?}: {}", unit_advice(.unit))]
-    Unit {
+    /// The unit has no fixed length.
+    #[error("{text:?}: months and years differ in length; write days, as in 30d")]
+    Calendar {
         /// The invalid text.
         text: String,
-        /// The invalid unit.
-        unit: String,
     },
-    /// The duration exceeds `i64::MAX` milliseconds.
-    #[error("{text:?} is too long: {} milliseconds are the limit", i64::MAX)]
+    /// A number exceeds what its unit allows, which is about 20,000 years.
+    #[error("{text:?} is too long for a duration")]
     TooLong {
         /// The invalid text.
         text: String,
     },
 }
 
-fn unit_advice(unit: &str) -> String {
-    match unit {
-        "M" | "mo" | "month" | "months" | "y" | "yr" | "year" | "years" => {
-            "months and years differ in length; write days, as in 30d (m is minutes)".to_owned()
-        }
-        _ => format!("there is no unit {unit:?}; the units are ms, s, m (minutes), h, d and w"),
-    }
-}
-
-/// Parses one or more numbers with units, such as `500ms`, `1h30m`, `7d` or `1.5 hours`. The result is a whole number
-/// of milliseconds.
+/// Parses one or more numbers with units, such as `500ms`, `1h30m`, `7d` or `1.5 hours`.
 ///
 /// `plain_unit` is the default unit, used if the whole text is a bare number: a second for `--duration 5`, a
 /// millisecond for `retention_ms=5`. With `None`, such a number is refused.
@@ -70,37 +52,34 @@ fn unit_advice(unit: &str) -> String {
 ///
 /// [`DurationError`] if the text is invalid.
 pub fn parse_duration(text: &str, plain_unit: Option<Duration>) -> Result<Duration, DurationError> {
-    let owned = || text.to_owned();
-    let too_long = || DurationError::TooLong { text: owned() };
-    let mut rest = text.trim();
-    let (mut total_ms, is_first) = (0_u64, |rest: &str| rest.len() == text.trim().len());
-    loop {
-        let (number, unit, after) = quantity::split(rest).ok_or_else(|| DurationError::Form { text: owned() })?;
-        let unit_ms = match (unit, plain_unit) {
-            // The default unit applies only if the number is the whole text. It does not apply to the 30 in `1h30`.
-            ("", Some(plain)) if is_first(rest) && after.is_empty() => {
-                u64::try_from(plain.as_millis()).map_err(|_| too_long())?
-            }
-            ("", _) if after.is_empty() => return Err(DurationError::NoUnit { text: owned() }),
-            ("", _) => return Err(DurationError::Form { text: owned() }),
-            (unit, _) => unit_ms(unit).ok_or_else(|| DurationError::Unit { text: owned(), unit: unit.to_owned() })?,
-        };
-        let part_ms = number.times(unit_ms).ok_or_else(too_long)?;
-        total_ms = total_ms.checked_add(part_ms).filter(|ms| i64::try_from(*ms).is_ok()).ok_or_else(too_long)?;
-        rest = after.trim_start();
-        if rest.is_empty() {
-            return Ok(Duration::from_millis(total_ms));
-        }
+    let trimmed = text.trim();
+    let is_digit = |character: char| character.is_ascii_digit();
+    // The parser would take a sign, and read `1,500ms` as 1.5 ms.
+    if !trimmed.starts_with(is_digit) || trimmed.contains(',') {
+        return Err(DurationError::Form { text: text.to_owned() });
     }
+    if !trimmed.ends_with(is_digit) {
+        return with_units(trimmed, text);
+    }
+
+    let is_number = trimmed.chars().all(|character| is_digit(character) || character == '.');
+    let unit = plain_unit.filter(|_| is_number).ok_or_else(|| DurationError::NoUnit { text: text.to_owned() })?;
+    // As seconds, the number keeps nine decimal places, which a float would round.
+    let billionths = with_units(&format!("{trimmed}s"), text)?.as_nanos();
+    let nanos =
+        billionths.checked_mul(unit.as_nanos()).ok_or_else(|| DurationError::TooLong { text: text.to_owned() })?;
+    Ok(Duration::from_nanos_u128(nanos / 1_000_000_000))
 }
 
-fn unit_ms(unit: &str) -> Option<u64> {
-    // Reject `M` instead of reading it as minutes: in other tools it means months.
-    if unit == "M" {
-        return None;
-    }
-    let unit = unit.to_ascii_lowercase();
-    UNITS.iter().find(|(names, _)| names.contains(&unit.as_str())).map(|(_, ms)| *ms)
+/// Parses a duration whose numbers all have units. Errors quote `text`.
+fn with_units(duration: &str, text: &str) -> Result<Duration, DurationError> {
+    let text = || text.to_owned();
+    let span = SpanParser::new().parse_span(duration).map_err(|error| {
+        if error.is_range() { DurationError::TooLong { text: text() } } else { DurationError::Form { text: text() } }
+    })?;
+    let signed = span.to_duration(SpanRelativeTo::days_are_24_hours());
+    let signed = signed.map_err(|_| DurationError::Calendar { text: text() })?;
+    signed.try_into().map_err(|_| DurationError::Form { text: text() })
 }
 
 /// Formats a duration with units, exact to the millisecond: `7 days`, `1 hour 30 minutes`, `250 ms`.
@@ -157,9 +136,8 @@ mod tests {
             ("1m1ms", 60_001),
             ("7d", 604_800_000),
             ("7 days", 604_800_000),
-            ("1W", 604_800_000),
+            ("1w", 604_800_000),
             ("0s", 0),
-            ("0.0005s", 0),
         ] {
             assert_eq!(ms(text), Ok(expected), "{text}");
         }
@@ -170,8 +148,10 @@ mod tests {
         let second = Some(Duration::from_secs(1));
         assert_eq!(parse_duration("5", second), Ok(Duration::from_secs(5)));
         assert_eq!(parse_duration("0.25", second), Ok(Duration::from_millis(250)));
+        assert_eq!(parse_duration("0.5", Some(Duration::from_millis(1))), Ok(Duration::from_micros(500)));
         assert_eq!(parse_duration("5ms", second), Ok(Duration::from_millis(5)));
         assert_eq!(ms("5"), Err(DurationError::NoUnit { text: "5".into() }));
+        assert!(matches!(parse_duration("-5", second), Err(DurationError::Form { .. })));
         // It is ambiguous whether 30 means minutes or seconds.
         assert_eq!(parse_duration("1h30", second), Err(DurationError::NoUnit { text: "1h30".into() }));
     }
@@ -182,12 +162,16 @@ mod tests {
             ("", "not a duration"),
             ("-5s", "not a duration"),
             ("1.s", "not a duration"),
-            ("1,5h", "not a duration"),
+            ("1,500ms", "not a duration"),
+            ("5s ago", "not a duration"),
+            ("1:30:00", "has no unit"),
+            ("1.5d", "days and weeks take whole numbers"),
+            ("30m1h", "in this order"),
             ("5 5 s", "not a duration"),
             ("h", "not a duration"),
-            ("1M", "write days"),
+            ("1M", "m (minutes)"),
+            ("1mo", "write days"),
             ("1y", "write days"),
-            ("5us", "no unit \"us\""),
             ("99999999999999d", "too long"),
             ("999999999999999999999999999s", "not a duration"),
         ] {
@@ -212,7 +196,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn formatted_durations_are_parsed_as_the_same(expected in 0..=i64::MAX.unsigned_abs()) {
+        fn formatted_durations_are_parsed_as_the_same(expected in 0..=10_000 * 365 * DAY_MS) {
             prop_assert_eq!(ms(&DurationText(Duration::from_millis(expected)).to_string()), Ok(expected));
         }
 

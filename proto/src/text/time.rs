@@ -1,8 +1,13 @@
 //! Parsing of times.
 
-use super::calendar::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS, days_to};
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime, Time};
+use jiff::fmt::temporal::DateTimeParser;
+
 use super::duration::{DurationError, parse_duration};
-use super::timestamp::Timestamp;
+use super::timestamp::{EPOCH, Timestamp};
+
+const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 
 /// The current time and the local time zone, which are needed to parse times such as `-1h` or `06:38`.
 #[derive(Clone, Copy, Debug)]
@@ -126,11 +131,12 @@ fn meant_time(ms: &Option<i64>) -> String {
 /// that may have been meant.
 pub fn parse_time(text: &str, clock: &Clock) -> Result<ParsedTime, TimeError> {
     let trimmed = text.trim();
-    let form = || TimeError::Form { text: text.to_owned() };
-    if digits(trimmed).is_some() && trimmed.len() == 14 {
-        return parse_time(&dashed(trimmed), clock).map_err(|_| TimeError::Unit { text: text.to_owned(), ms: None });
+    if is_digits(trimmed) && trimmed.len() == 14 {
+        let (date, time) = trimmed.split_at(8);
+        return day_and_time(&format!("{date}T{time}"), clock)
+            .map_err(|_| TimeError::Unit { text: text.to_owned(), ms: None });
     }
-    if !trimmed.is_empty() && trimmed.bytes().all(|byte| byte.is_ascii_digit()) {
+    if is_digits(trimmed) {
         return number(trimmed).map(|ms| ParsedTime { ms, basis: Basis::Text });
     }
     if let Some(ms) = fractional_seconds(trimmed) {
@@ -142,37 +148,42 @@ pub fn parse_time(text: &str, clock: &Clock) -> Result<ParsedTime, TimeError> {
         let ago_ms = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
         return Ok(ParsedTime { ms: clock.now_ms.saturating_sub(ago_ms), basis: Basis::Now });
     }
-    let (day, time) = split_day(trimmed).ok_or_else(form)?;
+    day_and_time(text, clock)
+}
+
+/// The day that a time expression names: a date, or a number of days before today.
+#[derive(Clone, Copy)]
+enum Day {
+    Date(Date),
+    DaysAgo(i64),
+}
+
+/// Parses a day, a time of day or both, with an optional zone.
+fn day_and_time(text: &str, clock: &Clock) -> Result<ParsedTime, TimeError> {
+    let invalid = |error: jiff::Error| {
+        let text = text.to_owned();
+        if error.is_range() { TimeError::Range { text } } else { TimeError::Form { text } }
+    };
+    let (day, time) = split_day(text.trim()).map_err(invalid)?;
     let (time, zone_ms) = split_zone(time, text)?;
-    let range = || TimeError::Range { text: text.to_owned() };
-    let day_ms = match day {
-        Day::Date(year, month, day) => days_to(year, month, day).ok_or_else(range)? * DAY_MS,
+    let is_date_alone = time.is_empty() && matches!(day, Day::Date(_));
+    let time_ms = ms_since_1970(EPOCH.date().to_datetime(time_of_day(time).map_err(invalid)?));
+
+    let (day_ms, basis) = match day {
+        Day::Date(date) if zone_ms.is_none() && !is_date_alone => (ms_since_1970(date.into()), Basis::LocalZone),
+        Day::Date(date) => (ms_since_1970(date.into()), Basis::Text),
         Day::DaysAgo(days) => {
             let here_ms = clock.now_ms.saturating_add(zone_ms.unwrap_or_else(|| (clock.offset_ms_at)(clock.now_ms)));
-            (here_ms.div_euclid(DAY_MS) - days) * DAY_MS
+            ((here_ms.div_euclid(DAY_MS) - days) * DAY_MS, Basis::Now)
         }
     };
-    let is_date_alone = time.is_empty() && matches!(day, Day::Date(..));
-    let time_ms = if time.is_empty() { 0 } else { time_of_day(time).ok_or_else(form)?.ok_or_else(range)? };
     let local_ms = day_ms + time_ms;
     let ms = match zone_ms {
         Some(zone_ms) => local_ms - zone_ms,
         None if is_date_alone => local_ms,
         None => clock.to_utc(local_ms),
     };
-    let basis = match day {
-        Day::DaysAgo(_) => Basis::Now,
-        Day::Date(..) if zone_ms.is_none() && !is_date_alone => Basis::LocalZone,
-        Day::Date(..) => Basis::Text,
-    };
     Ok(ParsedTime { ms, basis })
-}
-
-/// The day that a time expression names: a date, or a number of days before today.
-#[derive(Clone, Copy)]
-enum Day {
-    Date(i64, i64, i64),
-    DaysAgo(i64),
 }
 
 /// Parses a time that is written as a bare number. The digit count shows whether it means seconds, milliseconds or a
@@ -180,33 +191,22 @@ enum Day {
 fn number(text: &str) -> Result<i64, TimeError> {
     let unit = |ms| TimeError::Unit { text: text.to_owned(), ms };
     let number: i64 = text.parse().map_err(|_| unit(None))?;
-    let date = |text: &str| {
-        let (year, month, day) = (digits(&text[..4])?, digits(&text[4..6])?, digits(&text[6..8])?);
-        (1970..=2200).contains(&year).then_some(())?;
-        days_to(year, month, day).map(|days| days * DAY_MS)
-    };
+    let date = || text.parse::<Date>().ok().filter(|date| (1970..=2200).contains(&date.year()));
     match text.len() {
         _ if number == 0 => Ok(0),
-        8 => date(text).ok_or(TimeError::Early { ms: number }),
-        ..=8 => Err(TimeError::Early { ms: number }),
-        9..=11 => Ok(number * SECOND_MS),
+        ..=8 => date().map(|date| ms_since_1970(date.into())).ok_or(TimeError::Early { ms: number }),
+        9..=11 => Ok(number * 1000),
         12..=13 => Ok(number),
         14..=17 => Err(unit(Some(number / 1000))),
         _ => Err(unit(Some(number / 1_000_000))),
     }
 }
 
-/// Adds separators to `YYYYMMDDhhmmss`.
-fn dashed(text: &str) -> String {
-    let part = |from: usize, to: usize| &text[from..to];
-    format!("{}-{}-{} {}:{}:{}", part(0, 4), part(4, 6), part(6, 8), part(8, 10), part(10, 12), part(12, 14))
-}
-
 /// Parses seconds since 1970 with a fraction, as written by `date +%s.%N`.
 fn fractional_seconds(text: &str) -> Option<i64> {
-    let (whole, fraction) = text.split_once('.')?;
-    let seconds = digits(whole).filter(|_| (9..=11).contains(&whole.len()))?;
-    Some(seconds * SECOND_MS + fraction_ms(fraction)?)
+    text.split_once('.')
+        .filter(|(whole, fraction)| is_digits(whole) && is_digits(fraction) && (9..=11).contains(&whole.len()))?;
+    format!("{text}s").parse::<SignedDuration>().ok()?.as_millis().try_into().ok()
 }
 
 /// Extracts the duration from a relative time: `1h` from `-1h`, `now-1h` or `1h ago`, and an empty text from `now`.
@@ -219,23 +219,14 @@ fn ago(text: &str) -> Option<&str> {
 }
 
 /// Splits a text into its day and the rest. The rest is either empty, or a time of day with an optional zone.
-fn split_day(text: &str) -> Option<(Day, &str)> {
-    for (word, days) in [("today", 0), ("yesterday", 1)] {
-        if let Some(time) = text.strip_prefix(word) {
-            return (time.is_empty() || time.starts_with(' ')).then_some((Day::DaysAgo(days), time.trim_start()));
-        }
+fn split_day(text: &str) -> Result<(Day, &str), jiff::Error> {
+    match text.split_once(' ').unwrap_or((text, "")) {
+        ("today", time) => return Ok((Day::DaysAgo(0), time.trim_start())),
+        ("yesterday", time) => return Ok((Day::DaysAgo(1), time.trim_start())),
+        _ => {}
     }
-    let end = text.find(['T', 't', ' ']).unwrap_or(text.len());
-    let (date, time) = text.split_at(end);
-    if date.contains(':') {
-        return Some((Day::DaysAgo(0), text));
-    }
-    let mut parts = date.split('-');
-    let (year, month, day) = (parts.next()?, parts.next()?, parts.next()?);
-    let is_date = parts.next().is_none() && (year.len(), month.len(), day.len()) == (4, 2, 2);
-    let date = Day::Date(digits(year)?, digits(month)?, digits(day)?);
-    // A separator without a time after it means that the text is incomplete.
-    (is_date && (time.is_empty() || time.len() > 1)).then(|| (date, time.get(1..).unwrap_or_default()))
+    let (date, time) = text.split_once(['T', 't', ' ']).filter(|(_, time)| !time.is_empty()).unwrap_or((text, ""));
+    if date.contains(':') { Ok((Day::DaysAgo(0), text)) } else { Ok((Day::Date(date.parse()?), time)) }
 }
 
 /// Splits off the zone `Z`, `UTC`, `+hh`, `+hhmm` or `+hh:mm`, and returns its offset from UTC in milliseconds.
@@ -243,55 +234,33 @@ fn split_zone<'a>(time: &'a str, text: &str) -> Result<(&'a str, Option<i64>), T
     let end = time.find(|character: char| !(character.is_ascii_digit() || matches!(character, ':' | '.' | ',')));
     let Some(end) = end else { return Ok((time, None)) };
     let (time, zone) = (&time[..end], time[end..].trim_start());
-    let unknown = || TimeError::Zone { text: text.to_owned(), zone: zone.to_owned() };
     if matches!(zone, "Z" | "z" | "UTC" | "GMT") {
         return Ok((time, Some(0)));
     }
-    let (sign, distance) = match zone.split_at_checked(1) {
-        Some(("+", distance)) => (1, distance),
-        Some(("-", distance)) => (-1, distance),
-        _ => return Err(unknown()),
-    };
-    let (hours, minutes) = match distance.len() {
-        2 => (distance, "0"),
-        4 => distance.split_at_checked(2).ok_or_else(unknown)?,
-        _ => distance
-            .split_once(':')
-            .filter(|(hours, minutes)| hours.len() == 2 && minutes.len() == 2)
-            .ok_or_else(unknown)?,
-    };
-    let (hours, minutes) = digits(hours).zip(digits(minutes)).ok_or_else(unknown)?;
-    if hours > 23 || minutes > 59 {
-        return Err(unknown());
+    // The parser also takes names, but their meaning would depend on the machine.
+    let offset = zone.starts_with(['+', '-']).then(|| DateTimeParser::new().parse_time_zone(zone)?.to_fixed_offset());
+    let offset = offset.and_then(Result::ok);
+    let offset = offset.ok_or_else(|| TimeError::Zone { text: text.to_owned(), zone: zone.to_owned() })?;
+    Ok((time, Some(i64::from(offset.seconds()) * 1000)))
+}
+
+/// Parses a time of day of ISO 8601, whose hour may have one digit. An empty text is midnight.
+fn time_of_day(text: &str) -> Result<Time, jiff::Error> {
+    match text.as_bytes() {
+        [] => Ok(Time::midnight()),
+        [_, b':', ..] => format!("0{text}").parse(),
+        _ => text.parse(),
     }
-    Ok((time, Some(sign * (hours * HOUR_MS + minutes * MINUTE_MS))))
 }
 
-/// Parses `h:mm`, `hh:mm` or `hh:mm:ss` with an optional fraction, rounded down to milliseconds. Returns `None` for
-/// other forms, and `Some(None)` for a time that does not exist.
-fn time_of_day(text: &str) -> Option<Option<i64>> {
-    let (text, fraction) = text.split_once(['.', ',']).map_or((text, None), |(text, rest)| (text, Some(rest)));
-    let mut parts = text.split(':');
-    let (hours, minutes, seconds) = (parts.next()?, parts.next()?, parts.next());
-    let is_form = parts.next().is_none() && hours.len() <= 2 && minutes.len() == 2;
-    if !is_form || seconds.map_or(fraction.is_some(), |seconds| seconds.len() != 2) {
-        return None;
-    }
-    let (hours, minutes, seconds) = (digits(hours)?, digits(minutes)?, digits(seconds.unwrap_or("0"))?);
-    let ms = fraction.map_or(Some(0), fraction_ms)?;
-    let is_time = hours < 24 && minutes < 60 && seconds <= 60;
-    Some(is_time.then_some(hours * HOUR_MS + minutes * MINUTE_MS + seconds * SECOND_MS + ms))
+/// Counts from the start of 1970 in the same zone, and drops a fraction of a millisecond.
+fn ms_since_1970(time: DateTime) -> i64 {
+    let since = time.duration_since(EPOCH);
+    since.as_secs() * 1000 + i64::from(since.subsec_millis())
 }
 
-/// Converts the fractional digits of a second to milliseconds.
-fn fraction_ms(text: &str) -> Option<i64> {
-    digits(&text[..text.len().min(9)]).filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))?;
-    digits(&format!("{text:0<3}")[..3])
-}
-
-/// Parses a number that consists only of digits.
-fn digits(text: &str) -> Option<i64> {
-    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]

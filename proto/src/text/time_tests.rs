@@ -2,6 +2,8 @@ use proptest::prelude::*;
 
 use super::*;
 
+const HOUR_MS: i64 = 60 * 60 * 1000;
+
 /// 2026-03-02T23:30:00Z.
 const NOW_MS: i64 = 1_772_494_200_000;
 
@@ -45,6 +47,7 @@ fn incomplete_times_are_local() {
     for (text, expected) in [
         ("2026-03-01 06:38", "2026-03-01T05:38:00.000Z LocalZone"),
         ("2026-03-01T06:38:00", "2026-03-01T05:38:00.000Z LocalZone"),
+        ("2026-03-01T06", "2026-03-01T05:00:00.000Z LocalZone"),
         ("20260301063800", "2026-03-01T05:38:00.000Z LocalZone"),
         // The clocks change at 2026-03-29 02:00.
         ("2026-03-29 01:59", "2026-03-29T00:59:00.000Z LocalZone"),
@@ -89,7 +92,6 @@ fn errors_name_the_invalid_part_of_a_time() {
         ("2023-1-1", "not a time"),
         ("2023-01-01-01", "not a time"),
         ("2023-01-01T", "not a time"),
-        ("2023-01-01T10", "not a time"),
         ("2023-01-01T10:00:00.Z", "not a time"),
         ("todayish", "not a time"),
         ("-5", "has no unit"),
@@ -105,6 +107,7 @@ fn errors_name_the_invalid_part_of_a_time() {
         ("2023-01-01T10:60:00Z", "no such date or time"),
         ("2023-01-01T10:00:00+2", "\"+2\" is not a time zone; add Z for UTC"),
         ("2023-01-01 10:00 CET", "\"CET\" is not a time zone"),
+        ("2023-01-01 10:00 Europe/Berlin", "\"Europe/Berlin\" is not a time zone"),
         ("7", "as milliseconds since 1970 it is 1970-01-01T00:00:00.007Z; write for example -7d"),
         ("20261301", "it is 1970-01-01T05:37:41.301Z"),
         ("1700000000123456", "for 2023-11-14T22:13:20.123Z, write 1700000000123"),

@@ -5,7 +5,7 @@ use std::fmt;
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 
-use super::calendar::EPOCH;
+pub(super) const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
 /// Formats milliseconds since 1970 as an RFC 3339 time in UTC. Prints the raw number unless the year has four digits.
 #[derive(Clone, Copy, Debug)]
@@ -13,7 +13,7 @@ pub struct Timestamp(pub i64);
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match DateTime::from(EPOCH).checked_add(SignedDuration::from_millis(self.0)) {
+        match EPOCH.checked_add(SignedDuration::from_millis(self.0)) {
             Ok(time) if time.year() >= 0 => f.pad(&format!("{time:.3}Z")),
             _ => f.pad(&format!("{} ms", self.0)),
         }

@@ -19,6 +19,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
 use tidelog_broker::access::Access;
 use tidelog_broker::access::quota::Rate;
+use tidelog_proto::text::without_bom;
 
 use crate::channel::Channel;
 use crate::definitions::Request;
@@ -183,7 +184,7 @@ impl Call<'_> {
         if self.body.is_empty() {
             return Ok(Fields::default());
         }
-        let parsed = serde_json::from_slice(self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(self.body));
+        let parsed = serde_json::from_slice(without_bom(self.body));
         parsed.map(Fields).map_err(|error| fault!(PreconditionFailed, "the body is no JSON object: {error}"))
     }
 

@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use backon::{ExponentialBuilder, Retryable as _};
 use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use prometheus_client::metrics::counter::Counter;
@@ -16,7 +17,7 @@ use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::SecretFileError;
 use tidelog_raft::blocking;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::protocols;
 
@@ -30,7 +31,7 @@ const CHANGES_PER_REQUEST_MAX: usize = 100;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many times a request is tried. The attempts span about five minutes, which gives the receiver time to restart.
-const TRIES_MAX: u32 = 10;
+const TRIES_MAX: usize = 10;
 
 /// Delay after the first attempt; doubled after each further one.
 const BACKOFF: Duration = Duration::from_secs(1);
@@ -68,21 +69,14 @@ impl Webhook {
     }
 
     async fn deliver(&self, body: Bytes) -> Result<(), DeliveryError> {
-        let (mut tries, mut backoff) = (1, BACKOFF);
-        loop {
-            let answered = timeout(ANSWER_TIMEOUT, self.post(body.clone())).await;
-            let error = match answered.unwrap_or(Err(DeliveryError::Timeout)) {
-                Ok(status) if status.is_success() => return Ok(()),
-                Ok(status) => DeliveryError::Status(status),
-                Err(error) => error,
-            };
-            if tries == TRIES_MAX {
-                return Err(error);
-            }
-            tracing::warn!(%error, tries, "alerts not delivered, will retry");
-            sleep(backoff).await;
-            (tries, backoff) = (tries + 1, BACKOFF_MAX.min(backoff * 2));
-        }
+        let attempt = || async {
+            let status =
+                timeout(ANSWER_TIMEOUT, self.post(body.clone())).await.map_err(|_| DeliveryError::Timeout)??;
+            if status.is_success() { Ok(()) } else { Err(DeliveryError::Status(status)) }
+        };
+        let backoff =
+            ExponentialBuilder::new().with_min_delay(BACKOFF).with_max_delay(BACKOFF_MAX).with_max_times(TRIES_MAX - 1);
+        attempt.retry(backoff).notify(|error, _| tracing::warn!(%error, "alerts not delivered, will retry")).await
     }
 
     /// Sends one request. Opens a new connection each time, because requests are rare.

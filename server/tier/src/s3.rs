@@ -15,9 +15,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{ExponentialBuilder, Retryable as _};
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use futures_util::future::{self, BoxFuture};
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use http::StatusCode;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::client::HttpClient;
@@ -34,8 +35,9 @@ use crate::progress::PATIENCE;
 use crate::store::{Listed, Listing, Store, check_key, is_name, key_prefix};
 
 /// The pauses double, and add up to between 3 and 6 s. Callers deal with longer outages.
-const RETRIES_MAX: u32 = 6;
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const RETRIES_MAX: usize = 6;
+/// Jitter makes each pause up to twice as long.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 /// Ends a listing whose pages are empty. A full page has 1,000 entries.
 const PAGES_MAX: usize = 10_000;
@@ -202,13 +204,10 @@ where
     Failure: From<E>,
 {
     let started = Instant::now();
-    for retries in 0..RETRIES_MAX {
-        let pause = (FIRST_PAUSE * 2_u32.pow(retries)).mul_f64(0.5 + fastrand::f64() / 2.0);
-        match attempt().await.map_err(Failure::from) {
-            Err(failure) if failure.is_transient() && started.elapsed() + pause < PATIENCE => {}
-            result => return result,
-        }
-        tokio::time::sleep(pause).await;
-    }
-    Ok(attempt().await?)
+    let backoff = ExponentialBuilder::new().with_min_delay(FIRST_PAUSE).with_max_times(RETRIES_MAX).with_jitter();
+    (|| attempt().map_err(Failure::from))
+        .retry(backoff)
+        .when(Failure::is_transient)
+        .adjust(|_, pause| pause.filter(|pause| started.elapsed() + *pause < PATIENCE))
+        .await
 }

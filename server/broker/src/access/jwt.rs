@@ -15,6 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tidelog_proto::security::crypto::sha256;
+use tidelog_proto::text::without_bom;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -72,7 +73,7 @@ impl JwtKeys {
     /// The fetch has failed, or the set has no usable key.
     pub fn replace(&self, fetched: Result<Vec<u8>, String>, began_at: Instant) -> Result<(), String> {
         let keys = fetched.and_then(|bytes| {
-            let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+            let text = without_bom(&bytes);
             let set: Value = serde_json::from_slice(text).map_err(|error| format!("not JSON in UTF-8: {error}"))?;
             let keys: Vec<_> = set["keys"].as_array().into_iter().flatten().filter_map(PublicKey::read).collect();
             if keys.is_empty() {

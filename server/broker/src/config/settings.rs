@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use tidelog_proto::api::v1;
+use tidelog_proto::text::decode_file;
 use tidelog_raft::metadata::{TopicConfigKey, TopicConfigs, canonical_config, nearest, parse_quantity};
 use toml::{Table, Value};
 
@@ -60,17 +61,8 @@ impl Settings {
     /// # Errors
     /// The file is not text, or [`Settings::read_file`] rejects its content.
     pub fn read_file_bytes(&mut self, name: &str, bytes: &[u8]) -> Result<(), ConfigError> {
-        let not_text = || ConfigError::Encoding { file: name.to_owned() };
-        let utf_16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-            let (units, rest) = bytes.as_chunks::<2>();
-            let units: Vec<u16> = units.iter().map(|bytes| unit(*bytes)).collect();
-            String::from_utf16(&units).ok().filter(|_| rest.is_empty()).ok_or_else(not_text)
-        };
-        match bytes {
-            [0xff, 0xfe, bytes @ ..] => self.read_file(name, &utf_16(bytes, u16::from_le_bytes)?),
-            [0xfe, 0xff, bytes @ ..] => self.read_file(name, &utf_16(bytes, u16::from_be_bytes)?),
-            bytes => self.read_file(name, std::str::from_utf8(bytes).map_err(|_| not_text())?),
-        }
+        let text = decode_file(bytes).ok_or_else(|| ConfigError::Encoding { file: name.to_owned() })?;
+        self.read_file(name, &text)
     }
 
     /// Reads the text of a configuration file.

@@ -8,6 +8,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use tidelog_proto::security::SecretFileError;
+use tidelog_proto::text::without_bom;
 
 /// The kinds of keys that the provider supports.
 pub(super) const KEY_KINDS: &str = "ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 8192 bits (not RSA-PSS)";
@@ -78,7 +79,7 @@ pub fn client_config(roots: Vec<CertificateDer<'static>>, protocol: &[u8]) -> Re
 /// Reads the certificates of a PEM file.
 pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = std::fs::read(path).map_err(|error| TlsError::file(path, error))?;
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let text = without_bom(&bytes);
     let certificates: Vec<_> =
         CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|error| TlsError::file(path, error))?;
     if certificates.is_empty() {

@@ -75,13 +75,11 @@ pub(super) fn is_printable(value: &str) -> bool {
 
 /// Decodes UTF-8 or UTF-16. Credentials are ASCII, so another encoding can only spoil comments.
 fn decode(bytes: &[u8]) -> String {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-    String::from_utf16_lossy(&units)
+    match bytes {
+        [0xff, 0xfe, ..] | [_, 0, ..] => String::from_utf16le_lossy(bytes),
+        [0xfe, 0xff, ..] | [0, ..] => String::from_utf16be_lossy(bytes),
+        _ => String::from_utf8_lossy(bytes).into_owned(),
+    }
 }
 
 fn parse(text: &str) -> Result<Profiles<'_>, FileError> {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tidelog_client::ErrorCode;
 use tidelog_proto::queue::MESSAGE_ID;
 use tidelog_proto::record_json::{self, JsonError, JsonRecord};
+use tidelog_proto::text::without_bom;
 use tokio::task::consume_budget;
 
 use super::{Call, body};
@@ -335,10 +336,6 @@ fn refused_record(error: JsonError) -> Failure {
 /// Within lines that end with LF, a CR is text, as in a progress bar.
 fn line_end(body: &[u8]) -> u8 {
     if body.contains(&b'\n') { b'\n' } else { b'\r' }
-}
-
-fn without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
 fn count_lines(bytes: &[u8], line_end: u8) -> usize {

@@ -11,29 +11,14 @@ pub fn nearest<N: AsRef<str>>(name: &str, known: impl IntoIterator<Item = N>) ->
     let folded = fold(name);
     known.into_iter().min_by_key(|known| {
         let known = fold(known.as_ref());
-        let is_longer = known.strip_prefix(folded.as_slice()).is_some_and(|rest| rest.first() == Some(&'_'));
-        (!is_longer, edits(&known, &folded))
+        let is_longer = known.strip_prefix(&folded).is_some_and(|rest| rest.starts_with('_'));
+        (!is_longer, strsim::levenshtein(&known, &folded))
     })
 }
 
-fn fold(name: &str) -> Vec<char> {
+fn fold(name: &str) -> String {
     let plain = |c: char| if matches!(c, '.' | '-' | ' ') { '_' } else { c.to_ascii_lowercase() };
     name.chars().take(COMPARED_CHARS_MAX).map(plain).collect()
-}
-
-/// Returns the Levenshtein distance.
-fn edits(from: &[char], to: &[char]) -> usize {
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (above, from_char) in from.iter().enumerate() {
-        let mut diagonal = above;
-        row[0] = above + 1;
-        for (column, to_char) in to.iter().enumerate() {
-            let replaced = diagonal + usize::from(from_char != to_char);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
-        }
-    }
-    row[to.len()]
 }
 
 #[cfg(test)]
@@ -50,14 +35,6 @@ mod tests {
             ("topic.retention.ms", "topic.retention_ms"),
         ] {
             assert_eq!(nearest(key, known()).as_deref(), Some(meant));
-        }
-    }
-
-    #[test]
-    fn edit_distance_counts_insertions_deletions_and_replacements() {
-        let chars = |text: &str| text.chars().collect::<Vec<_>>();
-        for (from, to, count) in [("", "abc", 3), ("abc", "", 3), ("kitten", "sitting", 3), ("same", "same", 0)] {
-            assert_eq!(edits(&chars(from), &chars(to)), count, "{from} {to}");
         }
     }
 }

@@ -34,9 +34,9 @@ pub fn parse_quantity(text: &str, unit: Option<&str>) -> Option<u64> {
     }
     match counted(unit) {
         Counted::Time(unit_ms) => {
-            let duration = parse_duration(text, Some(Duration::from_millis(unit_ms))).ok()?;
-            let ms = u64::try_from(duration.as_millis()).ok()?;
-            ms.is_multiple_of(unit_ms).then_some(ms / unit_ms)
+            let unit = Duration::from_millis(unit_ms);
+            let nanos = parse_duration(text, Some(unit)).ok()?.as_nanos();
+            u64::try_from(nanos / unit.as_nanos()).ok().filter(|_| nanos.is_multiple_of(unit.as_nanos()))
         }
         Counted::Bytes => parse_size(text.strip_suffix("/s").unwrap_or(text)).ok(),
         Counted::Things => None,
@@ -100,6 +100,7 @@ mod tests {
             (" 1h30m ", Some("milliseconds"), Some(5_400_000)),
             ("5m", Some("seconds"), Some(300)),
             ("1500ms", Some("seconds"), None),
+            ("500us", Some("milliseconds"), None),
             ("7d", Some("minutes"), Some(10_080)),
             ("1GB", Some("bytes"), Some(1_000_000_000)),
             ("8MiB/s", Some("bytes a second"), Some(8 << 20)),
