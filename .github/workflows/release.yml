@@ -13,10 +13,10 @@ jobs:
   package:
     strategy:
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm] # x86_64 and aarch64
+        runner: [ubuntu-26.04, ubuntu-26.04-arm] # x86_64 and aarch64
     runs-on: ${{ matrix.runner }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # The program runs on every system whose C library is at least as new as that of Debian 12.
@@ -31,13 +31,13 @@ jobs:
           "$RUNNER_TEMP/tidelog" demo docs
           docker build -t tidelog -f packaging/Containerfile --build-arg "ARCHIVE=$archive" target/package
           docker run --rm tidelog --version
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
-      - uses: actions/setup-java@v4
+      - uses: actions/setup-java@v6
         with:
           distribution: temurin
           java-version: 25
@@ -51,7 +51,7 @@ jobs:
             tests/slow faults/slice faults/accounts
       - if: failure()
         run: tail -n 100 target/checks/*/*.log
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: package-${{ matrix.runner }}
           path: target/package/*
@@ -59,13 +59,13 @@ jobs:
 
   # For development, so it is built without profile guidance.
   macos:
-    runs-on: macos-15 # Apple silicon
+    runs-on: macos-26 # Apple silicon
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
       - name: Build the archive
@@ -77,7 +77,7 @@ jobs:
         run: |
           tar -xzf "target/package/tidelog-${GITHUB_REF_NAME#v}-aarch64-macos.tar.gz" -C "$RUNNER_TEMP" --strip-components=1
           "$RUNNER_TEMP/tidelog" demo docs
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: package-macos
           path: target/package/*
@@ -87,15 +87,15 @@ jobs:
     needs: package
     uses: ./.github/workflows/all-checks.yml
     with:
-      artifact: package-ubuntu-24.04
+      artifact: package-ubuntu-26.04
 
   release:
     needs: [checks, macos]
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: package-*
           merge-multiple: true
@@ -110,15 +110,15 @@ jobs:
   # The image is visible at once, unlike the draft. So it gets only the tag of its version, and no `latest`.
   image:
     needs: release
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     permissions:
       contents: read
       packages: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: package-ubuntu-*
           path: target/package

@@ -31,7 +31,7 @@ try:
     from confluent_kafka import Consumer, Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, NewTopic
 except ImportError:
-    sys.exit(subprocess.call([python("confluent-kafka==2.16.2"), *sys.argv]))
+    sys.exit(subprocess.call([python("confluent-kafka==2.17.0"), *sys.argv]))
 
 
 class Load(NamedTuple):

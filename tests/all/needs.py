@@ -46,7 +46,7 @@ APT = "apt-get --quiet --yes --no-install-recommends"
 INSTALLERS = {
     **{tool: f"{APT} update && {APT} install {package}" for tool, package in DEBIAN_PACKAGES.items()},
     "actionlint": 'GOBIN="$TOOLS/bin" go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12',
-    "cargo-deny": 'cargo install --locked --root "$TOOLS" cargo-deny@0.19.0',
+    "cargo-deny": 'cargo install --locked --root "$TOOLS" cargo-deny@0.22.3',
     "llvm-profdata": "rustup component add llvm-tools",
 }
 # What only the caller can provide, with the reason to report if it is missing.

@@ -34,7 +34,7 @@ def go() -> Command:
 
 
 def spring() -> Command:
-    class_path = jars("spring", "org.springframework.amqp:spring-rabbit:3.2.8")
+    class_path = jars("spring", "org.springframework.amqp:spring-rabbit:4.2.0")
     return ["java", "-XX:TieredStopAtLevel=1", "-cp", class_path, EXAMPLES / "Hello.java"]
 
 

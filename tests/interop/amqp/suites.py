@@ -62,7 +62,7 @@ def pytest(folder: Path, packages: list[str], only: str, *arguments: str) -> Res
         "def pytest_collection_modifyitems(items):\n"
         f"    items[:] = [it for it in items if {only!r} in it.nodeid.replace('.py::', '.').replace('::', '.')]\n"
     )
-    interpreter = python(*packages, "pytest==9.0.2", "pytest-timeout==2.4.0")
+    interpreter = python(*packages, "pytest==9.2.0", "pytest-timeout==2.4.0")
     flags = f"--timeout={TEST_SECONDS_MAX}", "--tb=short", "--junitxml=results.xml", "--rootdir=."
     _, output = execute(folder, interpreter, "-m", "pytest", *flags, *arguments)
     assert (folder / "results.xml").exists(), output[-2000:]

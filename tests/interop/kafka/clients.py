@@ -41,7 +41,7 @@ def in_node():
 # The driver of each client, and whether its producer is idempotent. They use all codecs among them.
 CLIENTS = {
     "kafka-python": (lambda: in_python("kafka-python==3.0.13", "lz4==4.4.5"), True),
-    "confluent-kafka": (lambda: in_python("confluent-kafka==2.16.2"), True),
+    "confluent-kafka": (lambda: in_python("confluent-kafka==2.17.0"), True),
     "aiokafka": (lambda: in_python("aiokafka==0.15.0"), True),
     "kafkajs": (in_node, False),
     "franz-go": (lambda: in_go("franz-go"), True),

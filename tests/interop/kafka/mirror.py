@@ -20,7 +20,7 @@ try:
     from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 except ImportError:
-    sys.exit(subprocess.call([python("confluent-kafka==2.16.2"), *sys.argv]))
+    sys.exit(subprocess.call([python("confluent-kafka==2.17.0"), *sys.argv]))
 
 # Under load, MirrorMaker may keep only the translation of the last offset, so the groups have read all records.
 RECORDS = COMMITTED = 5

@@ -12,6 +12,6 @@ from harness.installs import python
 
 if len(sys.argv) != 2:
     sys.exit(__doc__)
-program = python("grpcio-tools==1.86.1", "confluent-kafka[avro,protobuf]==2.16.2")
+program = python("grpcio-tools==1.86.1", "confluent-kafka[avro,protobuf]==2.17.0")
 checks = Path(__file__).with_name("serializers_checks.py")
 sys.exit(subprocess.run([program, "-B", checks, sys.argv[1]], check=False).returncode)

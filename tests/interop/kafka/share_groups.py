@@ -34,7 +34,7 @@ class Workers:
         build = ["go", "get", "github.com/twmb/franz-go@v1.22.6"], ["go", "mod", "tidy"], ["go", "build"]
         commands = {
             "java": [*compiled("ShareWorker"), cluster.bootstrap],
-            "confluent-kafka": [python("confluent-kafka==2.16.2"), HERE / "share_worker.py", cluster.bootstrap],
+            "confluent-kafka": [python("confluent-kafka==2.17.0"), HERE / "share_worker.py", cluster.bootstrap],
             "franz-go": [installed("share-go", files, *build) / "worker", cluster.bootstrap],
             "native": cluster.command("queue", "consume", "workers", "--exec", NATIVE_WORKER),
         }

@@ -72,7 +72,7 @@ def confluent_kafka(cluster, parts=("admin", "consumer", "producer"), **variable
     files = [f"tests/integration/{part}" for part in parts]
     # This test downloads and starts a Kafka of its own.
     files.append("--ignore=tests/integration/admin/test_describe_operations.py")
-    packages = ["trivup", "confluent-kafka[avro,json,protobuf,schemaregistry]==2.16.2", "pytest-asyncio"]
+    packages = ["trivup", "confluent-kafka[avro,json,protobuf,schemaregistry]==2.17.0", "pytest-asyncio"]
     return pytest("confluentinc/confluent-kafka-python", packages, files, BROKERS=cluster.bootstrap, **variables)
 
 

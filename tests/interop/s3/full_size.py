@@ -342,7 +342,7 @@ CHECKS = {"read": check_read, "backlog": check_backlog, "replace": check_replace
 
 def isolate(options):
     """Installs the clients, and runs this script again with them, in new namespaces."""
-    interpreter = python("amqp==5.4.2", "confluent-kafka==2.16.2")
+    interpreter = python("amqp==5.4.2", "confluent-kafka==2.17.0")
     if options.check == "restore":
         java("")
     unshare = ["unshare", "--map-root-user", "--mount", "--net"]

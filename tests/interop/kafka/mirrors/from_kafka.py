@@ -21,7 +21,7 @@ try:
     from confluent_kafka import Producer, TopicPartition
     from confluent_kafka.admin import AdminClient, NewPartitions, NewTopic
 except ImportError:
-    sys.exit(subprocess.call([python("confluent-kafka==2.16.2"), *sys.argv]))
+    sys.exit(subprocess.call([python("confluent-kafka==2.17.0"), *sys.argv]))
 from readers import bounds, compare, is_compacted, program, read_with_java, read_with_librdkafka
 from secured_kafka import SecuredKafka, results, settings
 
