@@ -164,7 +164,7 @@ kafka-code:
 api-listing:
     TIDELOG_UPDATE_LISTING=1 cargo test -p tidelog-proto the_published_api_matches_its_listing
 
-# Add new commands, flags, configs, metrics, JSON fields, routes and calls to the lists of released names
+# Add the commands, flags, configs, metrics, JSON fields, routes and calls to tests/compat/names.txt; only for a release
 promises:
     TIDELOG_ADD_PROMISES=1 cargo test --workspace --tests released
 

@@ -1,4 +1,4 @@
-//! Checks that all released configs, metrics and network API calls still exist.
+//! Checks that the configs, metrics and network API of the last release still exist.
 //!
 //! This test looks for the released names in the generated documents, which other tests keep in sync with the code.
 
@@ -20,7 +20,7 @@ fn document(path: &str) -> String {
 fn every_config_that_was_released_can_be_set() {
     let found = BrokerConfigKey::ALL.iter().map(ToString::to_string);
     let found = found.chain(TopicConfigKey::ALL.iter().map(|key| format!("topic.{key}"))).collect();
-    promised::check("configs.txt", &found, |key| Settings::default().set_flag(key, "").is_ok());
+    promised::check("config", &found, |key| Settings::default().set_flag(key, "").is_ok());
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn every_metric_that_was_released_is_exported() {
         let labels = cells[3].split(", ").map(|label| label.trim_matches('`')).filter(|label| !label.is_empty());
         found.extend(labels.map(|label| format!("{} {{{label}}}", cells[1])));
     }
-    promised::check("metrics.txt", &found, |_| false);
+    promised::check("metric", &found, |_| false);
 }
 
 #[test]
@@ -51,5 +51,5 @@ fn every_call_and_field_that_was_released_is_in_the_network_api() {
             _ => _ = found.insert(format!("{holder}: {}", line.trim())),
         }
     }
-    promised::check("api.txt", &found, |_| false);
+    promised::check("api", &found, |_| false);
 }

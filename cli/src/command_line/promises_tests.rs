@@ -52,5 +52,5 @@ fn every_released_command_and_flag_exists() {
     let mut found: BTreeSet<String> =
         ExitStatus::ALL.iter().map(|code| format!("exit code {}", code.number())).collect();
     of_command("tidelog", &command, &mut found);
-    promised::check("commands.txt", &found, |_| false);
+    promised::check("command", &found, |_| false);
 }

@@ -1,4 +1,4 @@
-//! Checks that the JSON fields and HTTP routes of earlier releases still exist.
+//! Checks that the JSON fields and HTTP routes of the last release still exist.
 
 use std::collections::BTreeSet;
 
@@ -184,7 +184,7 @@ fn every_released_json_field_exists() {
     assert!(failed.is_empty(), "{failed:#?}");
     // An optional field may happen to be null in this run, so null matches any type.
     let known = found.clone();
-    promised::check("json.txt", &found, |line| {
+    promised::check("json", &found, |line| {
         line.rsplit_once(' ').is_some_and(|(place, kind)| {
             kind == "null" && known.iter().any(|line| line.starts_with(&format!("{place} ")))
                 || known.contains(&format!("{place} null"))
@@ -228,5 +228,5 @@ fn every_released_http_route_exists() {
     ];
     let answered = |route: &str| get(&broker.http_address, route, "localhost").0 == 200;
     let found = routes.into_iter().filter(|route| answered(route)).map(str::to_owned).collect();
-    promised::check("routes.txt", &found, answered);
+    promised::check("route", &found, answered);
 }
