@@ -201,7 +201,7 @@ pub struct DescribeResponse {
     /// Whether the responder requires brokers to authenticate, and the caller has not. `brokers` is then empty.
     #[prost(bool, tag = "4")]
     pub requires_authentication: bool,
-    /// Whether `brokers` may be stale, because the responder does not lead the metadata group. Never set before 0.3.0.
+    /// Whether `brokers` may be stale, because the responder does not lead the metadata group.
     #[prost(bool, tag = "5")]
     pub may_be_stale: bool,
     /// The fork that the responder belongs to. Absent if it belongs to the original cluster.
@@ -272,10 +272,10 @@ pub struct Introduction {
     /// Version of the sender's metadata if they contain its registration with this data directory, otherwise 0.
     #[prost(uint64, tag = "7")]
     pub registered_version: u64,
-    /// The mark of the sender's data directory. Absent once the sender has registered in this run, and before 0.4.0.
+    /// The mark of the sender's data directory. Absent once the sender has registered in this run.
     #[prost(message, optional, tag = "8")]
     pub mark: ::core::option::Option<DirectoryMark>,
-    /// The address that the sender advertises. Empty before 0.5.0.
+    /// The address that the sender advertises.
     #[prost(string, tag = "9")]
     pub address: ::prost::alloc::string::String,
     /// Like `mark`, but also present once the sender has registered. It is checked if `address` is not the registered one.
@@ -409,7 +409,7 @@ pub struct Heartbeat {
     /// The groups that the caller leads. Absent if the receiver already has this version, or if `changes` is set.
     #[prost(message, optional, tag = "2")]
     pub leaderships: ::core::option::Option<Leaderships>,
-    /// The caller's wall clock, in Unix milliseconds. Absent from brokers of earlier releases.
+    /// The caller's wall clock, in Unix milliseconds.
     #[prost(int64, optional, tag = "3")]
     pub time_ms: ::core::option::Option<i64>,
     /// What has changed since the version that the receiver has. Sent only to a receiver that accepts changes.
@@ -439,7 +439,7 @@ pub struct Heartbeat {
     /// Whether the caller's disk is above `heal_disk_percent`, so that tiered partitions should shorten their tails.
     #[prost(bool, tag = "12")]
     pub is_filling: bool,
-    /// The version of the metadata that the caller has applied. 0 from brokers of earlier releases.
+    /// The version of the metadata that the caller has applied.
     #[prost(uint64, tag = "13")]
     pub metadata_version: u64,
 }
@@ -478,7 +478,7 @@ pub struct GroupLeadership {
     /// Term of the leader.
     #[prost(uint64, tag = "4")]
     pub term: u64,
-    /// The brokers whose replicas the leader does not count as in sync. Empty from brokers of earlier releases.
+    /// The brokers whose replicas the leader does not count as in sync.
     #[prost(uint32, repeated, tag = "5")]
     pub out_of_sync_broker_ids: ::prost::alloc::vec::Vec<u32>,
 }
@@ -621,7 +621,7 @@ pub struct HeartbeatAnswer {
     /// Version of the caller's `leaderships` that the receiver has; 0 if it has none.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    /// Whether the receiver accepts `changes` in place of all `leaderships`. Brokers of earlier releases do not.
+    /// Whether the receiver accepts `changes` in place of all `leaderships`. Always true; 0.5.0 reads it.
     #[prost(bool, tag = "2")]
     pub accepts_changes: bool,
     /// A checksum of the periods in which the cluster did not run. Absent until the receiver has confirmed the time.

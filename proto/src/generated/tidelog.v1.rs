@@ -1518,13 +1518,13 @@ pub struct DescribeBrokerResponse {
     /// The broker's file descriptor limit. Set only if the limit prevents some partitions from opening.
     #[prost(uint64, optional, tag = "13")]
     pub exhausted_descriptors_max: ::core::option::Option<u64>,
-    /// The size of each open replica, if the request asks for it. Brokers before 0.3.0 leave it empty.
+    /// The size of each open replica, if the request asks for it.
     #[prost(message, repeated, tag = "14")]
     pub replica_sizes: ::prost::alloc::vec::Vec<ReplicaSize>,
-    /// Whether the broker can store records, if the request asks for it. Absent from brokers before 0.3.0.
+    /// Whether the broker can store records, if the request asks for it.
     #[prost(message, optional, tag = "15")]
     pub disk_check: ::core::option::Option<DiskCheck>,
-    /// The alerts that make the cluster unhealthy, while their cause lasts. Brokers before 0.4.0 leave it empty.
+    /// The alerts that make the cluster unhealthy, while their cause lasts.
     #[prost(message, repeated, tag = "16")]
     pub problems: ::prost::alloc::vec::Vec<Alert>,
 }
@@ -4361,7 +4361,7 @@ pub struct ListGroupsResponse {
     /// Groups, ordered by id.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<GroupListing>,
-    /// Whether `topic` was applied. Brokers before 0.4.0 ignore it.
+    /// Whether `topic` was applied.
     #[prost(bool, tag = "2")]
     pub is_of_topic: bool,
 }
@@ -4817,7 +4817,7 @@ pub struct MirrorSettings {
     #[prost(uint64, optional, tag = "8")]
     pub rate_bytes: ::core::option::Option<u64>,
     /// Whether this cluster is the standby of a Tidelog source, and takes over its logins, cluster configs and AMQP
-    /// topology at the promotion. Needs cluster version 5. A broker before 0.5.0 ignores it.
+    /// topology at the promotion. Needs cluster version 5.
     #[prost(bool, optional, tag = "9")]
     pub standby: ::core::option::Option<bool>,
 }
@@ -5708,8 +5708,7 @@ pub struct ConsumeOpen {
     /// cluster version 3.
     #[prost(bool, tag = "7")]
     pub detached: bool,
-    /// The broker delivers a record to this member only while no member with a higher priority has credit. Brokers before
-    /// 0.4.0 ignore it.
+    /// The broker delivers a record to this member only while no member with a higher priority has credit.
     #[prost(sint32, tag = "8")]
     pub priority: i32,
 }
@@ -5810,7 +5809,7 @@ pub struct Release {
     #[prost(uint32, tag = "1")]
     pub delay_ms: u32,
     /// No application has seen the records, so this delivery does not count in `DeliveredRecord.delivery_count`. Has no
-    /// effect with a delay. Brokers before 0.4.0 ignore it.
+    /// effect with a delay.
     #[prost(bool, tag = "2")]
     pub is_unseen: bool,
 }
@@ -5828,7 +5827,7 @@ pub struct Renew {
     #[prost(bool, tag = "1")]
     pub is_waiting: bool,
     /// The member has passed the records on, and no longer keeps their content. They stay locked, but no longer count
-    /// towards `ConsumeOpen.bytes_max`. Brokers before 0.4.0 ignore it.
+    /// towards `ConsumeOpen.bytes_max`.
     #[prost(bool, tag = "2")]
     pub is_forwarded: bool,
 }
@@ -5976,7 +5975,7 @@ pub struct PutQueueResponse {
     #[prost(uint64, tag = "3")]
     pub skipped: u64,
     /// The longest delay that the queue's and the topic's retention allow, in milliseconds. A record with a longer delay
-    /// becomes a dead letter. Absent: the broker is older than 0.3.0.
+    /// becomes a dead letter.
     #[prost(uint64, optional, tag = "4")]
     pub delay_max_ms: ::core::option::Option<u64>,
 }
@@ -5990,7 +5989,7 @@ pub struct DeleteQueueRequest {
 /// The queue is deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteQueueResponse {}
-/// Lists queues. Brokers before 0.4.0 ignore the fields, and list all.
+/// Lists queues.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListQueuesRequest {
     /// Requests one page, with the queues after this name; empty for the first page. Absent: all queues, which can
@@ -6034,8 +6033,7 @@ pub struct QueueListing {
     /// them to the dead-letter topic. Members, which have permissions of their own, still receive records.
     #[prost(string, optional, tag = "6")]
     pub suspension: ::core::option::Option<::prost::alloc::string::String>,
-    /// The protocol whose clients and policies define the queue, such as `amqp`. Absent: its users define it, or the
-    /// broker is older than 0.5.0.
+    /// The protocol whose clients and policies define the queue, such as `amqp`. Absent: its users define it.
     #[prost(string, optional, tag = "7")]
     pub managed_by: ::core::option::Option<::prost::alloc::string::String>,
     /// Whether that protocol has created the topic for the queue, and deletes both together.
@@ -6302,8 +6300,7 @@ pub struct ChangeRecordsRequest {
     #[prost(enumeration = "RecordAction", tag = "4")]
     pub action: i32,
     /// Whether a duplicate stands for the first record with its message ID, for every action but RECORD_ACTION_RESET. A
-    /// duplicate that the queue has not read yet is recognized only if it is the single record of the request. Brokers
-    /// before 0.3.0 ignore this field.
+    /// duplicate that the queue has not read yet is recognized only if it is the single record of the request.
     #[prost(bool, tag = "5")]
     pub follow_duplicates: bool,
 }
@@ -6819,7 +6816,7 @@ pub mod queues_client {
         ) -> Result<tonic::Response<super::DescribeQueueResponse>, tonic::Status> {
             DESCRIBE_QUEUE.call(&mut self.grpc, request.into_request()).await
         }
-        /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
+        /// Like `DescribeQueue`, for many queues.
         ///
         /// Permissions: describes the queues with `describe`.
         pub async fn describe_queues(
@@ -6992,7 +6989,7 @@ pub mod queues_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::DescribeQueueResponse>, tonic::Status>,
         > + Send;
-        /// Like `DescribeQueue`, for many queues. Brokers before 0.4.0 do not implement it.
+        /// Like `DescribeQueue`, for many queues.
         ///
         /// Permissions: describes the queues with `describe`.
         fn describe_queues(
