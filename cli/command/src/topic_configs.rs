@@ -175,7 +175,7 @@ impl Cleanup {
     }
 }
 
-/// Returns the effective configs of a topic. One that an older broker lacks has its default. Returns `None` if the user
+/// Returns the effective configs of a topic. One that a broker of the last release lacks has its default. Returns `None` if the user
 /// may not describe the configs, or if a newer broker has a value that this release does not allow.
 pub fn settings(topic: &TopicDescription) -> Option<TopicSettings> {
     if topic.configs.is_empty() {

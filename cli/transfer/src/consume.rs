@@ -110,9 +110,6 @@ pub struct Consume {
     /// later records of its partitions, and `end` is its first offset.
     #[arg(long)]
     read_uncommitted: bool,
-    /// Skip records of open and aborted transactions, which is the default.
-    #[arg(long, hide = true, conflicts_with = "read_uncommitted")]
-    read_committed: bool,
     /// Print only the position, timestamp and size of each record, not its key and value.
     #[arg(long, conflicts_with_all = ["decode", "decode_key"])]
     meta_only: bool,

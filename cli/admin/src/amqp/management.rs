@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::BytesMut;
 use serde_json::Value;
 use tidelog_amqp::listing::definitions::Request;
-use tidelog_amqp::listing::wire::fault::Code;
 use tidelog_amqp::listing::wire::frame::{self, Frame, PROTOCOL_HEADER};
 use tidelog_amqp::listing::wire::method::Method;
 use tidelog_client::Client;
@@ -105,9 +104,6 @@ impl Management {
     async fn receive(&mut self) -> Result<Method, AmqpError> {
         let read = timeout(CALL_TIMEOUT, self.read()).await.unwrap_or_else(|elapsed| Err(elapsed.into()));
         match read.map_err(|error| unreachable(&self.address, error))? {
-            Method::Close { code, .. } if code == Code::FrameError as u16 => {
-                Err(refused("the broker is too old for this command; upgrade it"))
-            }
             Method::Close { text, .. } => Err(refused(&String::from_utf8_lossy(&text.0))),
             method => Ok(method),
         }

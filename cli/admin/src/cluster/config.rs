@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use tidelog_client::{AdminError, CallError, Client, ClusterConfig, ConfigChange};
-use tidelog_command::error::{ClusterError, CommandError};
+use tidelog_client::{Client, ClusterConfig, ConfigChange};
+use tidelog_command::error::CommandError;
 use tidelog_command::flags::values::key_value;
 use tidelog_command::losses::{Loss, Losses, Preview, records};
 use tidelog_command::options::{Options, Outcome};
 use tidelog_command::session::{Connection, as_operator};
 use tidelog_command::terminal::{Output, Table};
 use tidelog_command::topic_configs::own_configs;
-use tidelog_command::views::error::UNIMPLEMENTED;
 use tidelog_command::views::health::is_deleted;
 use tidelog_command::views::partitions::describe_listed;
 use tidelog_command::views::text::listed;
@@ -66,7 +65,8 @@ impl ConfigCommand {
         let mut output = Output::new(options.output);
         match self {
             Self::List(connection) => {
-                print(&describe(&connection.connect_with(as_operator).await?).await?, &mut output)?;
+                let client = connection.connect_with(as_operator).await?;
+                print(&client.admin().describe_cluster_configs().await?, &mut output)?;
             }
             Self::Set { configs, change } => {
                 let changes = configs.into_iter().map(|(key, value)| ConfigChange::Set { key, value });
@@ -84,7 +84,7 @@ impl ConfigCommand {
 impl Change {
     async fn apply(&self, changes: Vec<ConfigChange>, output: &mut Output) -> Result<(), CommandError> {
         let client = self.connection.connect_with(as_operator).await?;
-        let before = describe(&client).await?;
+        let before = client.admin().describe_cluster_configs().await?;
         let mut changed = client.admin().validate_cluster_configs(changes.clone()).await?;
         changed.retain(|config| !before.contains(config));
         if self.preview.ends_with(losses(&client, &before, &changed), output).await? {
@@ -97,15 +97,6 @@ impl Change {
             print(&changed, output)
         }
     }
-}
-
-async fn describe(client: &Client) -> Result<Vec<ClusterConfig>, CommandError> {
-    client.admin().describe_cluster_configs().await.map_err(|error| match error {
-        AdminError::Call(CallError::Status { address, grpc_status: UNIMPLEMENTED, .. }) => {
-            ClusterError::NoClusterConfigs { address }.into()
-        }
-        error => error.into(),
-    })
 }
 
 /// Looks up what groups, and topics without their own values, lose by the `changed` defaults.

@@ -48,7 +48,7 @@ impl DifferingDefaults {
     }
 }
 
-/// Only notes depend on this call. Brokers before 0.4.0 do not know it, and the caller may lack its permission.
+/// Only notes depend on this call, and the caller may lack its permission.
 async fn configs(admin: &Admin) -> Vec<ClusterConfig> {
     admin.describe_cluster_configs().await.unwrap_or_default()
 }

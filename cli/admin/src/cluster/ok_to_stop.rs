@@ -9,7 +9,7 @@ use tidelog_client::BrokerId;
 use tidelog_command::error::CommandError;
 use tidelog_command::options::{Options, Outcome};
 use tidelog_command::session::{Connection, POLL_INTERVAL};
-use tidelog_command::terminal::{listed, note};
+use tidelog_command::terminal::listed;
 use tidelog_command::views::health::{Findings, Group, Replication, some_of, survey};
 use tokio::time::{Instant, sleep};
 
@@ -36,20 +36,12 @@ impl OkToStop {
     pub(super) async fn run(&self, options: Options) -> Result<Outcome, CommandError> {
         let deadline = Instant::now() + Duration::from_secs(self.timeout.into());
         let stopping: BTreeSet<BrokerId> = self.brokers.iter().copied().map(BrokerId::new).collect();
-        let mut outdated = BTreeSet::new();
-        let mut reasons = self.check(&stopping, &mut outdated).await?;
+        let mut reasons = self.check(&stopping).await?;
         while !reasons.is_empty() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            reasons = self.check(&stopping, &mut outdated).await?;
+            reasons = self.check(&stopping).await?;
         }
         let is_ok = reasons.is_empty();
-        if is_ok && !outdated.is_empty() {
-            note(format_args!(
-                "the check is incomplete: releases before 0.3.0, as on {}, report neither a failed disk nor a replica \
-                 that lacks up to 1,000 entries; look for errors in their logs first",
-                named(&outdated)
-            ));
-        }
         options.print(|output| {
             for reason in &reasons {
                 output.line(reason, || json!({ "type": "problem", "about": "stop", "problem": reason }))?;
@@ -60,12 +52,8 @@ impl OkToStop {
         Ok(if is_ok { Outcome::Done } else { Outcome::NotHealthy })
     }
 
-    /// Returns the reasons against stopping the brokers now. Sets `outdated` to the brokers whose reports are weaker.
-    async fn check(
-        &self,
-        stopping: &BTreeSet<BrokerId>,
-        outdated: &mut BTreeSet<BrokerId>,
-    ) -> Result<Vec<String>, CommandError> {
+    /// Returns the reasons against stopping the brokers now.
+    async fn check(&self, stopping: &BTreeSet<BrokerId>) -> Result<Vec<String>, CommandError> {
         let reachable = Reachable::ask(&self.connection).await?;
         let Some(client) = &reachable.client else { return Ok(vec![reachable.outage()]) };
         let (admin, mut findings) = (client.admin(), Findings::default());
@@ -75,7 +63,6 @@ impl OkToStop {
             return Ok(findings.problems.into_iter().map(|(text, _)| text).collect());
         };
         check_members(&admin, &self.brokers).await?;
-        outdated.clone_from(&replication.outdated);
         Ok(reasons(&replication, stopping, self.accept_downtime))
     }
 }

@@ -1,20 +1,14 @@
 //! `tidelog cluster upgrade`: finalizes an upgrade.
 
 use serde_json::json;
-use tidelog_client::{AdminError, CallError, ClusterUpgrade};
-use tidelog_command::error::{ClusterError, CommandError};
+use tidelog_client::ClusterUpgrade;
+use tidelog_command::error::CommandError;
 use tidelog_command::options::{Options, Outcome};
 use tidelog_command::session::Connection;
-use tidelog_command::views::error::UNIMPLEMENTED;
 
 pub(super) async fn finalize(connection: Connection, options: Options) -> Result<Outcome, CommandError> {
     let upgraded = connection.admin().await?.upgrade_cluster().await;
-    let ClusterUpgrade { previous_version, version } = upgraded.map_err(|error| match error {
-        AdminError::Call(CallError::Status { address, grpc_status: UNIMPLEMENTED, .. }) => {
-            ClusterError::OldProgram { address }.into()
-        }
-        error => CommandError::from(error),
-    })?;
+    let ClusterUpgrade { previous_version, version } = upgraded?;
     let text = if previous_version == version {
         format!("the cluster uses version {version}, the newest that all brokers support")
     } else {

@@ -170,7 +170,7 @@ async fn read_current(client: &Client, file: &File) -> Result<Current, CommandEr
         current.groups = admin.list_groups().await?.into_iter().map(|group| group.group_id).collect();
     }
     if !file.queues.is_empty() {
-        // Brokers of 0.3.0 do not list their defaults, and the user may lack the permission.
+        // The user may lack the permission to list the defaults.
         let defaults = admin.describe_cluster_configs().await.unwrap_or_default();
         current.topic_defaults = defaults.into_iter().map(|config| (config.key, config.value)).collect();
     }

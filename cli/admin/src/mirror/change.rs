@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::json;
-use tidelog_client::{Admin, MirrorSettings, MirrorState};
-use tidelog_command::error::{CommandError, MirrorError};
+use tidelog_client::{MirrorSettings, MirrorState};
+use tidelog_command::error::CommandError;
 use tidelog_command::flags::values;
 use tidelog_command::flags::values::key_value;
 use tidelog_command::options::{Options, Outcome};
@@ -67,19 +67,7 @@ impl Put {
     pub(super) async fn alter(&self, options: Options) -> Result<Outcome, CommandError> {
         let admin = self.connection.admin().await?;
         admin.alter_mirror(&self.name, self.settings()).await?;
-        self.check_standby(&admin).await?;
         done(options, &self.name, "altered")
-    }
-
-    /// Fails if a broker of an earlier release has ignored `--standby`.
-    pub(super) async fn check_standby(&self, admin: &Admin) -> Result<(), CommandError> {
-        if self.standby == Some(true) {
-            let settings = admin.describe_mirror(&self.name).await?.mirror.settings;
-            if settings.source.is_some() && settings.standby.is_none() {
-                return Err(MirrorError::NoStandby { name: self.name.clone() }.into());
-            }
-        }
-        Ok(())
     }
 
     pub(super) fn settings(&self) -> MirrorSettings {

@@ -46,7 +46,6 @@ impl Create {
             return output.finish().map(|()| Outcome::Done);
         }
         let topics = admin.create_mirror(name, self.mirror.settings()).await?;
-        self.mirror.check_standby(&admin).await?;
         if topics.is_empty() {
             note("no topic matches yet, or the source's user may describe none");
         }

@@ -8,10 +8,6 @@ use crate::views::text::{Counted, listed};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    #[error("broker {address} runs an older version, which has no cluster versions; upgrade every broker first")]
-    OldProgram { address: String },
-    #[error("broker {address} runs an older version, which has no cluster configs; upgrade every broker first")]
-    NoClusterConfigs { address: String },
     #[error("broker {wanted} did not take over, and broker {leader} leads instead; see tidelog cluster health")]
     OtherLeader { wanted: BrokerId, leader: BrokerId },
     /// A later reassignment overrode the replica assignment that this command requested.

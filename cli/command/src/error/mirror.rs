@@ -14,8 +14,6 @@ pub enum MirrorError {
     Unaccepted { kinds: String },
     #[error("nothing was deleted, because of the losses above; save those records, and add --accept {kinds}")]
     NotReplaced { kinds: String },
-    #[error("mirror {name} exists, but is no standby, because the broker is older than 0.5.0; upgrade the cluster")]
-    NoStandby { name: String },
     #[error("the promotion has begun, but is not complete: {reasons}; the brokers complete it once they can")]
     Unfinished { reasons: String },
 }

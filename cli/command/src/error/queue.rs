@@ -35,7 +35,7 @@ pub enum QueueCommandError {
     TaskTimedOut { id: TaskId, status: String },
     #[error("{} already ended and cannot be cancelled", Counted(*.count, "task has", "tasks have"))]
     NotCancelled { count: u64 },
-    /// A broker before 0.3.0 does not follow a duplicate to its original.
+    /// The task has not ended, and the broker has not changed it.
     #[error("nothing was cancelled: {status}; if the task is a duplicate, cancel the first one with its message ID")]
     CancelIgnored { status: String },
     #[error("cannot start sh, which --exec needs: {0}")]

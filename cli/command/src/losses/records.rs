@@ -43,7 +43,7 @@ pub async fn of_configs(client: &Client, topic: &str, changes: &[ConfigChange]) 
     let admin = client.admin();
     admin.check_topic_configs(topic, changes.to_vec()).await?;
     let described = admin.describe_topic_at_leaders(topic).await?;
-    // Brokers of 0.3.0 do not list their defaults, and the user may lack the permission.
+    // The user may lack the permission to list the defaults.
     let defaults = admin.describe_cluster_configs().await.unwrap_or_default();
     let changed = changed_values(changes, &defaults);
     let value = |key| changed.get(&key).copied().unwrap_or_else(|| config(&described, key));

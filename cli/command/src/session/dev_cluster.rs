@@ -141,15 +141,6 @@ impl DevState {
         self.settings.clone().unwrap_or_default()
     }
 
-    /// Remembers the settings of a cluster that a release up to 0.4 has started, if one of its brokers still runs.
-    pub fn take_over_settings(&mut self) -> Result<(), CommandError> {
-        let process = self.running().find_map(|node| node.process).filter(|_| self.settings.is_none());
-        match process.and_then(|process| DevSettings::of_process(process.pid, &self.data_dir)) {
-            Some(settings) => self.change(|state| state.settings = Some(settings)),
-            None => Ok(()),
-        }
-    }
-
     /// Returns the configs that the brokers share; `None` if they are invalid.
     pub fn config(&self) -> Option<BrokerConfig> {
         self.settings().setup(&self.data_dir).ok().map(|setup| setup.config)

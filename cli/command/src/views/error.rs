@@ -65,7 +65,7 @@ impl From<AdminError> for RequestError {
 
 fn admin_hint(error: &AdminError) -> String {
     if let AdminError::Call(CallError::Status { grpc_status: UNIMPLEMENTED, .. }) = error {
-        return "; if it is, upgrade all brokers, then run: tidelog cluster upgrade".to_owned();
+        return format!("; {UPGRADE}");
     }
     let AdminError::Refused { subject, error } = error else { return String::new() };
     if error.extended_code() == Some(ExtendedErrorCode::TransactionalIdNotFound) {
@@ -78,7 +78,10 @@ fn admin_hint(error: &AdminError) -> String {
 }
 
 /// The gRPC status that a broker returns for a request that it is too old to know.
-pub const UNIMPLEMENTED: i32 = 12;
+const UNIMPLEMENTED: i32 = 12;
+
+/// Follows the advice of that status, which is to check that the address is a broker's.
+const UPGRADE: &str = "if it is, upgrade all brokers, then run: tidelog cluster upgrade";
 
 /// Formats a queue error from the client library, followed by advice on how to fix it.
 fn queue_message(error: &QueueError) -> String {
@@ -89,11 +92,7 @@ fn queue_message(error: &QueueError) -> String {
                  queues, run: tidelog queue list"
             );
         }
-        (QueueError::Call(CallError::Status { address, grpc_status: UNIMPLEMENTED, .. }), _) => {
-            return format!(
-                "broker {address} has no queues, or not this feature of them; upgrade all brokers, then run: tidelog cluster upgrade"
-            );
-        }
+        (QueueError::Call(CallError::Status { grpc_status: UNIMPLEMENTED, .. }), _) => Some(UPGRADE),
         (
             QueueError::Call(CallError::Unreachable { .. })
             | QueueError::Admin(AdminError::Call(CallError::Unreachable { .. })),

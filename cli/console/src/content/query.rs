@@ -89,7 +89,7 @@ impl Query {
     /// Returns the filter, if it reads nothing that the console decodes, so that brokers can apply it.
     pub(crate) fn for_brokers(&self, codec: &Codec<'_>) -> Option<&str> {
         let Self::Filter(filter, _) = self else { return None };
-        let is_local = filter.reads_value() || filter.has_extended_patterns() || codec.may_have_schema(Side::Key);
+        let is_local = filter.reads_value() || codec.may_have_schema(Side::Key);
         (!is_local).then(|| filter.as_str())
     }
 
@@ -97,7 +97,7 @@ impl Query {
     pub(crate) fn approximation(&self) -> Option<Filter> {
         let text = match self {
             Self::All => return None,
-            Self::Filter(filter, _) => return (!filter.has_extended_patterns()).then(|| filter.clone()),
+            Self::Filter(filter, _) => return Some(filter.clone()),
             Self::Text(text) => text,
         };
         let pattern = format!("(?i-u){}", regex::escape(text).replace('\\', "\\\\"));

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZero;
-use std::path::PathBuf;
 
 use rustix::thread::set_current_timer_slack;
 
@@ -27,11 +26,6 @@ pub fn process_status(pid: i32) -> Option<ProcessStatus> {
         // A zombie keeps its ports until its last thread has ended.
         has_ended: state.starts_with(['Z', 'X']) && !has_threads(),
     })
-}
-
-/// Returns the working directory of a process, and its environment variables, separated by NUL.
-pub fn process_environment(pid: i32) -> Option<(PathBuf, Vec<u8>)> {
-    Some((fs::read_link(format!("/proc/{pid}/cwd")).ok()?, fs::read(format!("/proc/{pid}/environ")).ok()?))
 }
 
 /// Returns the process groups in a session.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -31,11 +30,6 @@ pub fn process_status(pid: i32) -> Option<ProcessStatus> {
         // The flag `l` marks a zombie whose other threads still hold its ports.
         has_ended: state.starts_with(['Z', 'X']) && !state.contains('l'),
     })
-}
-
-/// Returns `None`, because the system does not tell the environment of another process.
-pub fn process_environment(_pid: i32) -> Option<(PathBuf, Vec<u8>)> {
-    None
 }
 
 /// Returns no group: see [`LISTS_SESSIONS`].

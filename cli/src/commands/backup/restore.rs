@@ -153,7 +153,7 @@ impl TopicRestore {
         check_tiering(&admin, &self.topic, &manifest.configs).await?;
         let mut own = manifest.configs.clone();
         if compacts(&own) {
-            // Brokers of 0.3.0 do not list their defaults, and the user may lack the permission.
+            // The user may lack the permission to list the defaults.
             keep_local(&mut own, &admin.describe_cluster_configs().await.unwrap_or_default());
         }
         let own = own.iter().map(|(key, value)| (key.as_str(), value.as_str()));

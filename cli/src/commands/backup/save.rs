@@ -234,7 +234,6 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), CommandError> {
 fn saved_configs(source: &Source) -> Configs {
     let mut configs = own_configs(&source.topic);
     configs.extend(Cleanup::of(&source.topic).map_or_default(Cleanup::configs));
-    // Brokers before 0.3.0 do not know this config, and restore no queues either.
     let key = TopicConfigKey::QueueHoldMaxMs;
     if let Some(hold) = config(&source.topic, key).filter(|_| !source.queues.saved.is_empty()) {
         configs.insert(key.to_string(), hold.to_owned());

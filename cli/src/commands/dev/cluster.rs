@@ -176,7 +176,6 @@ impl DevCluster {
 
     /// Stops all brokers with a clean shutdown.
     pub(crate) async fn down(&mut self) -> Result<(), CommandError> {
-        self.state.take_over_settings()?;
         end(&self.state.nodes).await;
         self.state.change(|state| state.cuts.clear())
     }
@@ -240,7 +239,7 @@ pub(super) async fn wait_for_turn(data_dir: &Path) -> Result<File, CommandError>
     }
 }
 
-pub(super) fn warn_of_retention(key: &str) {
+fn warn_of_retention(key: &str) {
     warn(format_args!(
         "the new {key} also applies to existing topics that do not set it, and may delete their records"
     ));

@@ -69,24 +69,16 @@ impl Up {
         started
     }
 
-    async fn start(&self, mut state: DevState, output: &mut Output) -> Result<DevState, CommandError> {
-        state.take_over_settings()?;
+    async fn start(&self, state: DevState, output: &mut Output) -> Result<DevState, CommandError> {
         let current = state.settings();
         let settings = self.settings(&state, current.clone())?;
         settings.setup(&state.data_dir)?;
         if let Some(key) =
             settings.stricter_retention(&current, &state.data_dir).filter(|_| has_any_data(&state) && !self.yes)
         {
-            // Scripts for release 0.4 start a stopped cluster with a variable, and must keep working.
-            let has_flags = self.config.is_some() || !self.set.is_empty() || self.reset;
-            if has_flags || state.running().next().is_some() || !names_configs() {
-                return Err(DevError::Deletes { key }.into());
-            }
-            cluster::warn_of_retention(key);
+            return Err(DevError::Deletes { key }.into());
         }
-        let has_new_configs = current.checksum() != settings.checksum();
-        let mut launch =
-            Launch { before: state.clone(), state, settings, has_new_configs, started: Vec::new(), output };
+        let mut launch = Launch { before: state.clone(), state, settings, started: Vec::new(), output };
         match launch.run(self.nodes).await {
             Ok(()) => Ok(launch.state),
             Err(cause) => Err(launch.clean_up(cause).await?),
@@ -164,8 +156,6 @@ struct Launch<'a> {
     before: DevState,
     state: DevState,
     settings: DevSettings,
-    /// Whether this run changes the configs.
-    has_new_configs: bool,
     /// The brokers that this run has started.
     started: Vec<u32>,
     output: &'a mut Output,
@@ -242,8 +232,7 @@ impl Launch<'_> {
             let occupied = if self.settings.first_port.is_some() { &self.state } else { &planned };
             let ports = ports::choose(occupied, self.settings.first_port, node.id)?;
             ports.assign_to(&mut planned.nodes[place]);
-            // A broker that an earlier release has started has no checksum.
-            let has_other_configs = node.checksum.map_or(self.has_new_configs, |own| own != checksum);
+            let has_other_configs = node.checksum != Some(checksum);
             if node.process_state() != ProcessState::Down && (has_other_configs || ports != Ports::of(node)) {
                 outdated.push(node.clone());
             }
@@ -403,11 +392,6 @@ fn copy_ports(from: &DevState, to: &mut DevState) {
             Ports::of(source).assign_to(node);
         }
     }
-}
-
-/// Checks whether the shell has a variable that configures the brokers.
-fn names_configs() -> bool {
-    env::var_os(variables::CONFIG_FILE).is_some() || !ShellVariables::read().configs.is_empty()
 }
 
 fn has_any_data(state: &DevState) -> bool {

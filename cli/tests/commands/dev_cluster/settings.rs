@@ -173,11 +173,11 @@ fn a_shorter_retention_needs_a_confirmation() {
     assert!(plain.done("dev up --set topic.retention_ms=1h --yes").contains("restarted"));
     plain.done("dev up --set topic.retention_ms=2h");
 
-    // These two worked in release 0.4, so they only warn.
+    // A restart only warns, because its configs last until the next one.
     let shorter = cluster.shell_with("topic_retention_ms=1h");
     let restart = shorter.run("dev restart 1");
+    assert!(restart.code == 0 && restart.stderr.contains("may delete their records"), "{restart:?}");
     plain.done("dev down");
-    for run in [restart, shorter.run("dev up")] {
-        assert!(run.code == 0 && run.stderr.contains("may delete their records"), "{run:?}");
-    }
+    let refused = shorter.run("dev up");
+    assert!(refused.code != 0 && refused.stderr.contains("may delete their records"), "{refused:?}");
 }

@@ -155,7 +155,7 @@ fn a_command_passes_over_a_broker_without_the_management_api() {
     let broker = Broker::start();
     let old = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses = format!("{},{}", old.local_addr().unwrap(), broker.address);
-    // It accepts the login, and answers the first call as release 0.3.0 does.
+    // It accepts the login, but closes the connection at the first call.
     let served = std::thread::spawn(move || {
         let speaks_amqp = |mut stream: &TcpStream| {
             let mut header = [0; 8];

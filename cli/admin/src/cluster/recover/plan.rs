@@ -154,14 +154,5 @@ async fn leaving(admin: &Admin, topic: &str, held: &PartitionDescription) -> Res
         return Ok(Vec::new());
     }
     let reported = admin.partition_moves(topic).await?.into_iter().find(|it| it.partition == held.partition);
-    if let Some(reported) = reported.filter(|it| !it.joining.is_empty() || !it.leaving.is_empty()) {
-        return Ok(reported.leaving);
-    }
-    // Brokers before 0.4.0 do not describe moves, so each broker is asked for its replica.
-    let brokers = admin.describe_cluster().await?.brokers;
-    let asked = brokers.iter().filter(|broker| !held.replicas.contains(&broker.id)).map(async |broker| {
-        let end = timeout(ANSWER_TIMEOUT, admin.log_end(topic, held.partition.get(), broker.id)).await;
-        matches!(end, Ok(Ok(_))).then_some(broker.id)
-    });
-    Ok(join_all(asked).await.into_iter().flatten().collect())
+    Ok(reported.map_or_default(|reported| reported.leaving))
 }

@@ -8,9 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use tidelog_broker::config::{BrokerConfig, Settings};
-use tidelog_records::platform::process_environment;
 
-use super::variables::{self, ShellVariables, Variables};
+use super::variables::{self, Variables};
 use super::{secrets, store};
 use crate::error::{CommandError, DevError};
 
@@ -70,23 +69,6 @@ impl ConfigFile {
 }
 
 impl DevSettings {
-    /// Reads the settings of a running broker that a release up to 0.4 has started with the variables of its shell.
-    pub(crate) fn of_process(pid: i32, data_dir: &Path) -> Option<Self> {
-        let (working_dir, bytes) = process_environment(pid)?;
-        let text = String::from_utf8_lossy(&bytes);
-        let pairs = text.split('\0').filter_map(|variable| variable.split_once('='));
-        let mut variables: Variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        let config_path = variables.get(variables::CONFIG_FILE).map(|path| working_dir.join(path));
-        let config_file = config_path.and_then(|path| ConfigFile::read(&path).ok());
-
-        // `dev` has added its own defaults to the variables of the shell.
-        let defaults = Self::default().setup(data_dir).ok()?.variables;
-        let configs = ShellVariables::of(variables.clone().into_iter()).configs;
-        variables.retain(|name, value| configs.contains_key(name) && defaults.get(name) != Some(value));
-        let working_dir = Some(working_dir).filter(|dir| dir.is_dir());
-        Some(Self { config_file, variables, working_dir, ..Self::default() })
-    }
-
     /// Returns a default of topics by which these settings remove records that `old` keeps. Defaults also apply to
     /// existing topics. A key that is left out removes nothing, because the brokers remember its value.
     pub fn stricter_retention(&self, old: &Self, data_dir: &Path) -> Option<&'static str> {

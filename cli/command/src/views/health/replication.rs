@@ -50,8 +50,6 @@ pub struct Replication {
     pub missing: BTreeMap<BrokerId, BTreeSet<Group>>,
     /// The brokers whose disk is full or fails.
     pub unable: BTreeSet<BrokerId>,
-    /// The brokers of releases that judge neither their disk nor the progress of their followers.
-    pub outdated: BTreeSet<BrokerId>,
     /// The groups that accept no writes.
     pub without_leader: BTreeSet<Group>,
     /// The groups whose replicas are being reassigned.
@@ -76,7 +74,6 @@ impl Replication {
     pub(super) fn add_broker(&mut self, status: BrokerStatus, disk: &DiskCheck) {
         let reporter = status.broker.id;
         self.unable.extend((disk.is_full || disk.write_error.is_some()).then_some(reporter));
-        self.outdated.extend((!disk.is_checked).then_some(reporter));
         self.opened.insert(reporter, status.replica_count);
         self.lacks_files |= status.exhausted_descriptors_max.is_some();
         self.is_cut_short |= status.troubled_partitions_left_out > 0;

@@ -4,12 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tidelog_client::{CallError, Client, QueueDescription, QueueError, QueueListing, QueuePartition};
+use tidelog_client::{Client, QueueDescription, QueueError, QueueListing, QueuePartition};
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tokio::time::Instant;
 
 use super::config;
-use crate::views::error::UNIMPLEMENTED;
 
 /// How long a command waits for the counts of all queues, so that an offline partition cannot block the listing.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,11 +43,7 @@ impl<'a> Queues<'a> {
     /// # Errors
     /// The request fails.
     pub async fn list(client: &'a Client) -> Result<Self, QueueError> {
-        let owned = match client.queues_with_owners().await {
-            // A broker that predates queues does not implement this request, and has no queues to list.
-            Err(CallError::Status { grpc_status: UNIMPLEMENTED, .. }) => Vec::new(),
-            listed => listed.map_err(QueueError::Call)?,
-        };
+        let owned = client.queues_with_owners().await.map_err(QueueError::Call)?;
         let suspended = owned.iter().filter(|(_, owner)| owner.as_ref().is_some_and(|it| it.suspension.is_some()));
         let suspended = suspended.map(|(listing, _)| listing.name.clone()).collect();
         Ok(Self { client, listings: owned.into_iter().map(|(listing, _)| listing).collect(), suspended })
