@@ -4,15 +4,14 @@
 //! - [`parse_time`]: `now`, `-1h30m`, `today`, `06:38`, `2026-03-01`, `2026-03-01 06:38`, `2026-03-01T06:38:00+01:00`,
 //!   Unix seconds and milliseconds
 //! - [`parse_duration`]: `500ms`, `1h30m`, `7d`, `1.5 hours`; also a bare number, if the caller gives a default unit
-//! - [`parse_size`]: `4096`, `64KiB`, `1GB`, `1.5 MB`, `5M`
 //! - [`decode_file`]: the bytes of a file in UTF-8 or UTF-16
 //!
-//! [`Timestamp`], [`DurationText`] and [`SizeText`] format times, durations and sizes. Their output can be parsed again
-//! by the functions above.
+//! [`Timestamp`], [`DurationText`] and [`SizeText`] format times, durations and sizes. Their output can be parsed
+//! again. The parser of sizes is in `tidelog-state`, because clients do not need it.
 //!
 //! ```
 //! use std::time::Duration;
-//! use tidelog_proto::text::{Clock, DurationText, Timestamp, parse_duration, parse_size, parse_time};
+//! use tidelog_proto::text::{Clock, DurationText, Timestamp, parse_duration, parse_time};
 //!
 //! let clock = Clock::utc(1_772_347_080_000);
 //! assert_eq!(parse_time("-1h", &clock)?.ms, 1_772_343_480_000);
@@ -21,14 +20,12 @@
 //! let retention = parse_duration("7d", None)?;
 //! assert_eq!(retention, Duration::from_secs(604_800));
 //! assert_eq!(DurationText(retention).to_string(), "7 days");
-//! assert_eq!(parse_size("1.5 MB")?, 1_500_000);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
 mod counted;
 mod duration;
 mod encoding;
-mod quantity;
 mod size;
 mod time;
 mod timestamp;
@@ -36,6 +33,6 @@ mod timestamp;
 pub use counted::Counted;
 pub use duration::{DurationError, DurationText, annotated_ms, parse_duration};
 pub use encoding::{decode_file, without_bom};
-pub use size::{SizeError, SizeText, annotated_bytes, parse_size};
+pub use size::{SizeText, annotated_bytes};
 pub use time::{Basis, Clock, ParsedTime, TimeError, parse_time};
 pub use timestamp::Timestamp;

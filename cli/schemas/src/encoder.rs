@@ -2,6 +2,7 @@
 
 use prost_reflect::MessageDescriptor;
 use serde_json::value::RawValue;
+use tidelog_proto::text::without_bom;
 
 use super::avro::AvroSchema;
 use super::error::{EncodeError, SchemaError, SchemaFault};
@@ -74,7 +75,7 @@ impl Encoder {
         if json.len() > VALUE_BYTES_MAX {
             return Err(EncodeError::TooLarge);
         }
-        let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+        let json = without_bom(json);
         let json: &RawValue = serde_json::from_slice(json).map_err(EncodeError::NotJson)?;
         let mut bytes = self.frame.clone();
         match &self.target {

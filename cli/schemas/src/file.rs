@@ -9,6 +9,7 @@ use std::path::{self, Component, Path, PathBuf};
 
 use prost_reflect::prost::Message as _;
 use prost_reflect::prost_types::FileDescriptorSet;
+use tidelog_proto::text::decode_file;
 
 use self::catalog::{Catalog, short_name};
 use super::avro::{AvroSchema, Header, without_comments};
@@ -150,17 +151,9 @@ impl Files {
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, and ends all lines with LF.
 fn text_of(bytes: &[u8]) -> Result<String, SchemaFault> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        char::decode_utf16(bytes.as_chunks().0.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let text = text.filter(|text| !text.contains('\0'));
+    let text = decode_file(bytes);
     let text = text.ok_or_else(|| unreadable("the file is neither text in UTF-8 or UTF-16, nor a descriptor set"))?;
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 fn unreadable(cause: impl ToString) -> SchemaFault {

@@ -21,7 +21,7 @@ use tidelog_command::error::CommandError;
 use tidelog_command::flags::values;
 use tidelog_command::options::{Options, Outcome};
 use tidelog_command::session::Connection;
-use tidelog_proto::text::parse_size;
+use tidelog_raft::metadata::parse_size;
 
 use self::cluster::{ClusterBackup, ClusterRestore};
 use self::restore::TopicRestore;

@@ -57,7 +57,7 @@ fn contradictory_and_invalid_arguments_are_usage_errors() {
         ("replay t --from start --to end --into topic:t", "cannot be replayed into itself"),
         ("replay t --from start --to end --into nowhere", "stdout, file:PATH and topic:NAME"),
         ("replay t --from start --to end --into stdout --speed fast", "is not a speed"),
-        ("replay t --from start --to end --into stdout --rate 5xb", "there is no unit \"xb\""),
+        ("replay t --from start --to end --into stdout --rate 5xb", "\"5xb\" is not a size"),
         ("replay t --from start --to end --into stdout --state f", "--state needs --into"),
         ("topic create t -c novalue", "a config is set by key=value"),
         ("topic delete-records t --before 1", "a partition is TOPIC/N"),

@@ -111,9 +111,9 @@ pub use tier::{Grace, Home, Lease, Origin, Remains, Renumbering, Retention, Stor
 pub use topic::{DeletedTopic, INTERNAL_PREFIX, METADATA_LOG, METADATA_TOPIC_ID, Partition, Topic};
 pub use topic_configs::{
     ConfigInForce, ConfigKind, ConfigSource, ConfigValue, FlushMode, KafkaConfig, KafkaName, KafkaValues,
-    ORDINARY_BATCH_BYTES_MAX, QuantityRule, RESTORING, TOPIC_BATCH_BYTES_MAX, TopicConfigError, TopicConfigKey,
-    TopicConfigs, TopicSettings, annotated_quantity, canonical_config, dead_letter_configs, is_restoring, nearest,
-    parse_quantity,
+    ORDINARY_BATCH_BYTES_MAX, QuantityRule, RESTORING, SizeError, TOPIC_BATCH_BYTES_MAX, TopicConfigError,
+    TopicConfigKey, TopicConfigs, TopicSettings, annotated_quantity, canonical_config, dead_letter_configs,
+    is_restoring, nearest, parse_quantity, parse_size,
 };
 
 pub use crate::stored::StoredError;

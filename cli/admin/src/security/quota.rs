@@ -9,7 +9,7 @@ use tidelog_command::error::CommandError;
 use tidelog_command::options::{Options, Outcome};
 use tidelog_command::session::{Connection, running};
 use tidelog_command::terminal::{ByteCount, Table, or_dash};
-use tidelog_proto::text::parse_size;
+use tidelog_raft::metadata::parse_size;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum QuotaCommand {

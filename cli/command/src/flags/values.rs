@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use tidelog_broker::config::expanded_path;
-use tidelog_proto::text::{DurationError, parse_duration, parse_size};
+use tidelog_proto::text::{DurationError, parse_duration};
+use tidelog_raft::metadata::parse_size;
 
 pub use crate::views::values::{filter, header, record_rate, seconds};
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tidelog_proto::record_json::{self, JsonError, JsonRecord};
+use tidelog_proto::text::without_bom;
 
 use super::input_format::{InputError, InputRecord};
 use crate::clock::clock;
@@ -14,7 +15,7 @@ pub(crate) fn read(line: &[u8], keeps_partition: bool) -> Result<InputRecord, In
 
 /// Returns a record whose value is `value`, a JSON object, and whose key is the field at `path`, such as `user.id`.
 pub(crate) fn keyed(value: Bytes, path: &str) -> Result<InputRecord, InputError> {
-    match record_json::member(value.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&value), path) {
+    match record_json::member(without_bom(&value), path) {
         Ok(Some(key)) => {
             Ok(InputRecord { key: key.filter(|key| !key.is_empty()), value: Some(value), ..InputRecord::default() })
         }

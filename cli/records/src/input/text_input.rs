@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
 
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_16BE, UTF_16LE};
 use flate2::bufread::MultiGzDecoder;
 use tidelog_schemas::CONTAINER_MAGIC;
 
@@ -25,9 +26,7 @@ pub(crate) type TextReader = Box<dyn BufRead + Send>;
 enum Signature {
     /// UTF-8 with a byte order mark.
     Utf8,
-    Utf16 {
-        is_little_endian: bool,
-    },
+    Utf16(&'static Encoding),
     Gzip,
     /// An Avro container file. Its bytes pass unchanged, and the first buffer of the reader has all of its signature.
     Container,
@@ -39,8 +38,8 @@ const SIGNATURES: [(&[u8], Signature); 13] = [
     (b"\xef\xbb\xbf", Signature::Utf8),
     // UTF-32 must be listed before UTF-16, because its byte order mark starts with the UTF-16 mark.
     (b"\xff\xfe\0\0", Signature::Refused("text in UTF-32", "iconv -f UTF-32 -t UTF-8 FILE")),
-    (b"\xff\xfe", Signature::Utf16 { is_little_endian: true }),
-    (b"\xfe\xff", Signature::Utf16 { is_little_endian: false }),
+    (b"\xff\xfe", Signature::Utf16(UTF_16LE)),
+    (b"\xfe\xff", Signature::Utf16(UTF_16BE)),
     (b"\x1f\x8b\x08", Signature::Gzip),
     (CONTAINER_MAGIC, Signature::Container),
     (b"\x28\xb5\x2f\xfd", Signature::Refused("compressed with zstd", "zstd -dc FILE")),
@@ -141,8 +140,8 @@ pub fn decoded(source: Box<dyn Read + Send>) -> io::Result<TextReader> {
 fn text_of(signature: Option<Signature>, reader: TextReader) -> io::Result<TextReader> {
     match signature {
         None | Some(Signature::Utf8 | Signature::Gzip | Signature::Container) => Ok(reader),
-        Some(Signature::Utf16 { is_little_endian }) => {
-            Ok(Box::new(BufReader::with_capacity(READ_BYTES, Utf16Reader::new(reader, is_little_endian))))
+        Some(Signature::Utf16(encoding)) => {
+            Ok(Box::new(BufReader::with_capacity(READ_BYTES, Utf16Reader::new(reader, encoding))))
         }
         Some(Signature::Refused(what, how)) => Err(refused(what, how)),
     }
@@ -170,7 +169,7 @@ fn inspected(mut reader: TextReader) -> io::Result<(Option<Signature>, TextReade
     }
     let found = SIGNATURES.iter().find(|(bytes, _)| start.starts_with(bytes));
     let mark_bytes = match found {
-        Some((bytes, Signature::Utf8 | Signature::Utf16 { .. })) => bytes.len(),
+        Some((bytes, Signature::Utf8 | Signature::Utf16(_))) => bytes.len(),
         _ => 0,
     };
     start.drain(..mark_bytes);
@@ -185,60 +184,51 @@ pub fn looks_like_utf16(bytes: &[u8]) -> bool {
     pairs.len() >= 2 && pairs.iter().take(16).all(is_letter)
 }
 
-/// Decodes UTF-16 to UTF-8.
+/// Decodes UTF-16 to UTF-8. Unlike the reader of `encoding_rs_io`, it fails at invalid input instead of replacing it.
 struct Utf16Reader {
     reader: TextReader,
-    is_little_endian: bool,
-    /// The high surrogate of an unfinished pair.
-    high: Option<u16>,
+    decoder: Decoder,
     /// The decoded text. The caller has already read its first `taken` bytes.
     text: String,
     taken: usize,
+    /// Whether the input ends after `text`.
+    has_ended: bool,
+    /// Whether invalid input follows `text`.
+    is_malformed: bool,
 }
 
 impl Utf16Reader {
-    const fn new(reader: TextReader, is_little_endian: bool) -> Self {
-        Self { reader, is_little_endian, high: None, text: String::new(), taken: 0 }
+    fn new(reader: TextReader, encoding: &'static Encoding) -> Self {
+        let decoder = encoding.new_decoder_without_bom_handling();
+        let text = String::with_capacity(READ_BYTES);
+        Self { reader, decoder, text, taken: 0, has_ended: false, is_malformed: false }
     }
 
-    /// Reads the next code unit; `None` at the end.
-    fn unit(&mut self) -> io::Result<Option<u16>> {
-        let mut bytes = [0; 2];
-        if self.reader.read(&mut bytes[..1])? == 0 {
-            return Ok(None);
-        }
-        self.reader.read_exact(&mut bytes[1..])?;
-        Ok(Some(if self.is_little_endian { u16::from_le_bytes(bytes) } else { u16::from_be_bytes(bytes) }))
-    }
-
-    /// Decodes the next line, or a part of a long one.
+    /// Replaces `text` by what has arrived since.
     fn convert(&mut self) -> io::Result<()> {
+        let bytes = self.reader.fill_buf()?;
+        self.has_ended = bytes.is_empty();
         self.text.clear();
         self.taken = 0;
-        while self.text.len() < READ_BYTES && !self.text.ends_with('\n') {
-            let Some(unit) = self.unit()? else {
-                return if self.high.is_none() { Ok(()) } else { Err(half_character()) };
-            };
-            let units = self.high.take().into_iter().chain([unit]);
-            if (0xd800..0xdc00).contains(&unit) && units.clone().count() == 1 {
-                self.high = Some(unit);
-                continue;
-            }
-            for character in char::decode_utf16(units) {
-                self.text.push(character.map_err(|_| half_character())?);
-            }
-        }
+        let (result, read) = self.decoder.decode_to_string_without_replacement(bytes, &mut self.text, self.has_ended);
+        self.is_malformed = matches!(result, DecoderResult::Malformed(..));
+        self.reader.consume(read);
         Ok(())
     }
 }
 
-fn half_character() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "invalid UTF-16: half of a surrogate pair is missing")
-}
-
 impl Read for Utf16Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.taken == self.text.len() {
+        while self.taken == self.text.len() {
+            if self.is_malformed {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "invalid UTF-16: half of a character is missing",
+                ));
+            }
+            if self.has_ended {
+                return Ok(0);
+            }
             self.convert()?;
         }
         let taken = (&self.text.as_bytes()[self.taken..]).read(buffer)?;
@@ -319,8 +309,9 @@ pub(super) mod tests {
             (&packed(&packed(b"a")), "compressed twice"),
             (b"PK\x03\x04rest", "save that as CSV"),
             (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
-            (b"\xff\xfe\x00\xd8a\0", "half of a surrogate pair"),
-            (b"\xff\xfe\x00\xd8", "half of a surrogate pair"),
+            (b"\xff\xfe\x00\xd8a\0", "half of a character"),
+            (b"\xff\xfea\0b", "half of a character"),
+            (b"\xff\xfe\x00\xd8", "half of a character"),
         ] {
             let message = text(bytes).unwrap_err();
             assert!(message.contains(expected), "{message}");

@@ -8,6 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
 use tidelog_client::Tls;
 use tidelog_proto::security::SYSTEM_CA_FILES;
+use tidelog_proto::text::without_bom;
 
 use super::RegistrySettings;
 
@@ -37,7 +38,7 @@ pub(super) fn config(is_https: bool, settings: &RegistrySettings) -> io::Result<
 
 fn read_pem<T: PemObject>(path: &Path) -> io::Result<Vec<T>> {
     let bytes = fs::read(path)?;
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
+    let text = without_bom(&bytes);
     // The error of the parser may quote a line of a key.
     T::pem_slice_iter(text).collect::<Result<_, _>>().map_err(|_| not_pem(path))
 }

@@ -17,6 +17,7 @@ use tidelog_command::views::error::RequestError;
 use tidelog_command::views::queues::TopicQueue;
 use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::AMQP_TOPIC;
+use tidelog_proto::text::without_bom;
 
 use super::manifest::CLUSTER_FILE;
 use super::restoring::Renumbered;
@@ -223,7 +224,7 @@ pub(super) fn read(dir: &Path, checksum: u32) -> Result<Vec<SavedQueue>, Command
     let path = dir.join(FILE);
     let bytes = std::fs::read(&path).map_err(CommandError::at(&path))?;
     let damaged = |reason: String| BackupError::Description { path: path.clone(), reason };
-    let queues: Result<Vec<_>, _> = serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes));
+    let queues: Result<Vec<_>, _> = serde_json::from_slice(without_bom(&bytes));
     let queues = queues.map_err(|error| damaged(error.to_string()))?;
     // Encoding them again makes the checksum independent of how the file is indented.
     if encode(&queues).1 != checksum {

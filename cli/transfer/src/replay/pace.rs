@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use tidelog_command::flags::values;
-use tidelog_proto::text::{SizeError, parse_size};
+use tidelog_raft::metadata::{SizeError, parse_size};
 
 /// The speed of a replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@
 //! | `error` | errors |
 //! | `nearest` | suggestions for misspelled names |
 //! | `quantity` | numbers with units, such as `7d` |
+//! | `size` | sizes, such as `64MiB` |
 //! | `spelling` | alternative names and values, such as those of Kafka |
 
 mod dead_letters;
@@ -26,6 +27,7 @@ mod quantity;
 mod restoring;
 mod row;
 mod settings;
+mod size;
 mod spelling;
 mod table;
 #[cfg(test)]
@@ -40,6 +42,7 @@ pub use nearest::nearest;
 pub use quantity::{QuantityRule, annotated_quantity, parse_quantity};
 pub use restoring::{RESTORING, is_restoring};
 pub use row::{KafkaName, KafkaValues};
+pub use size::{SizeError, parse_size};
 pub use spelling::canonical_config;
 pub use table::{ORDINARY_BATCH_BYTES_MAX, TOPIC_BATCH_BYTES_MAX, TopicConfigKey, TopicSettings};
 pub use value::{ConfigKind, ConfigValue};

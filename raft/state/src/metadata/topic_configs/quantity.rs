@@ -3,7 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use tidelog_proto::text::{DurationText, SizeText, annotated_bytes, annotated_ms, parse_duration, parse_size};
+use tidelog_proto::text::{DurationText, SizeText, annotated_bytes, annotated_ms, parse_duration};
+
+use super::size::parse_size;
 
 /// What a numeric config measures, which decides the unit suffixes that it accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
