@@ -66,7 +66,7 @@ pub fn routes(node: &Arc<Node>, services: &Services) -> Routes {
         .add_service(groups.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(queues.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(transactions.max_decoding_message_size(MESSAGE_BYTES_MAX))
-        .add_service(AdminService::sharing(Arc::clone(node), Arc::clone(&services.restores)).into_server())
+        .add_service(AdminService::new(Arc::clone(node), Arc::clone(&services.restores)).into_server())
         .add_service(participation)
         .add_service(MapRequestLayer::new(raw_body::detach).named_layer(node.peers().service().into_server()))
 }

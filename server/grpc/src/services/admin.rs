@@ -25,14 +25,8 @@ pub struct AdminService {
 }
 
 impl AdminService {
-    /// Creates a service for the broker `node`. Its restores cannot reach the topology of AMQP.
-    #[must_use]
-    pub fn new(node: Arc<Node>) -> Self {
-        Self::sharing(node, Arc::default())
-    }
-
     /// Creates the service whose restores share their state with the broker's own tasks.
-    pub(crate) const fn sharing(node: Arc<Node>, restores: Arc<RestoreService>) -> Self {
+    pub(crate) const fn new(node: Arc<Node>, restores: Arc<RestoreService>) -> Self {
         Self { node, restores }
     }
 

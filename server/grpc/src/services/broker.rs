@@ -189,23 +189,6 @@ pub async fn produce_records(
     produced.map(|response| readdressed(&access, response)).map_err(status)
 }
 
-/// Serves one `FetchRecords` call of the broker itself, which needs no permission.
-pub async fn serve_own_records(
-    plane: Arc<DataPlane>,
-    request: v1::FetchRecordsRequest,
-) -> Result<impl Stream<Item = Result<v1::FetchRecordsResponse, Status>> + Send + use<>, Status> {
-    let access = Access::own(&plane.gate);
-    Ok(serve_records(plane, access, request).await.map_err(status)?.map_err(status))
-}
-
-/// Serves one `ListOffsets` call of the broker itself, which needs no permission.
-pub async fn list_own_offsets(
-    plane: &DataPlane,
-    request: v1::ListOffsetsRequest,
-) -> Result<v1::ListOffsetsResponse, Status> {
-    list_offsets(plane, &Access::own(&plane.gate), request).await.map_err(status)
-}
-
 fn budget<T>(plane: &DataPlane, request: &Request<T>) -> InFlightBudget {
     request.extensions().get::<Caller>().map_or_else(|| plane.in_flight_budget(), |caller| caller.budget.clone())
 }
