@@ -108,6 +108,8 @@ mod admin {
     fn send_spread_replicas<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::spread_replicas(a0)) }
     async fn call_log_end<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::BrokerId) -> Result<(c::LeaderEpoch, c::Offset), c::AdminError> { <c::Admin>::log_end(a0, a1, a2, a3).await }
     fn send_log_end<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::BrokerId) { is_send(<c::Admin>::log_end(a0, a1, a2, a3)) }
+    async fn call_replica_state<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::BrokerId) -> Result<c::ReplicaState, c::AdminError> { <c::Admin>::replica_state(a0, a1, a2, a3).await }
+    fn send_replica_state<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::BrokerId) { is_send(<c::Admin>::replica_state(a0, a1, a2, a3)) }
     async fn call_recover_partition<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::BrokerId) -> Result<c::Offset, c::AdminError> { <c::Admin>::recover_partition(a0, a1, a2, a3).await }
     fn send_recover_partition<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::BrokerId) { is_send(<c::Admin>::recover_partition(a0, a1, a2, a3)) }
     async fn call_set_link_cuts<'this>(a0: &'this c::Admin, a1: c::BrokerId, a2: &[c::BrokerId]) -> Result<(), c::AdminError> { <c::Admin>::set_link_cuts(a0, a1, a2).await }
@@ -142,6 +144,8 @@ mod admin {
     fn send_retention_holds<'this>(a0: &'this c::Admin, a1: &str) { is_send(<c::Admin>::retention_holds(a0, a1)) }
     async fn call_create_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) -> Result<Vec<String>, c::AdminError> { <c::Admin>::create_mirror(a0, a1, a2).await }
     fn send_create_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) { is_send(<c::Admin>::create_mirror(a0, a1, a2)) }
+    async fn call_plan_replacement<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) -> Result<c::Replacement, c::AdminError> { <c::Admin>::plan_replacement(a0, a1, a2).await }
+    fn send_plan_replacement<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) { is_send(<c::Admin>::plan_replacement(a0, a1, a2)) }
     async fn call_alter_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) -> Result<(), c::AdminError> { <c::Admin>::alter_mirror(a0, a1, a2).await }
     fn send_alter_mirror<'this>(a0: &'this c::Admin, a1: &str, a2: c::MirrorSettings) { is_send(<c::Admin>::alter_mirror(a0, a1, a2)) }
     async fn call_list_mirrors<'this>(a0: &'this c::Admin) -> Result<Vec<c::MirrorListing>, c::AdminError> { <c::Admin>::list_mirrors(a0).await }
@@ -184,6 +188,10 @@ mod admin {
     fn send_delete_records<'this>(a0: &'this c::Admin, a1: &str, a2: u32, a3: c::Offset) { is_send(<c::Admin>::delete_records(a0, a1, a2, a3)) }
     async fn call_delete_all_records<'this>(a0: &'this c::Admin, a1: &str, a2: u32) -> Result<c::Offset, c::AdminError> { <c::Admin>::delete_all_records(a0, a1, a2).await }
     fn send_delete_all_records<'this>(a0: &'this c::Admin, a1: &str, a2: u32) { is_send(<c::Admin>::delete_all_records(a0, a1, a2)) }
+    async fn call_check_tier_claim<'this>(a0: &'this c::Admin) -> Result<Option<Vec<c::Difference>>, c::AdminError> { <c::Admin>::check_tier_claim(a0).await }
+    fn send_check_tier_claim<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::check_tier_claim(a0)) }
+    async fn call_claim_tier<'this>(a0: &'this c::Admin) -> Result<(), c::AdminError> { <c::Admin>::claim_tier(a0).await }
+    fn send_claim_tier<'this>(a0: &'this c::Admin) { is_send(<c::Admin>::claim_tier(a0)) }
     async fn call_restore_from_tier<'this>(a0: &'this c::Admin, a1: &c::TierRestore, a2: impl std::ops::FnMut(&c::RestoreReport)) -> Result<c::RestoreReport, c::AdminError> { <c::Admin>::restore_from_tier(a0, a1, a2).await }
     fn send_restore_from_tier<'this>(a0: &'this c::Admin, a1: &c::TierRestore, a2: impl std::ops::FnMut(&c::RestoreReport) + Send + Sync) { is_send(<c::Admin>::restore_from_tier(a0, a1, a2)) }
     async fn call_list_saved_clusters<'this>(a0: &'this c::Admin) -> Result<Vec<c::SavedCluster>, c::AdminError> { <c::Admin>::list_saved_clusters(a0).await }
@@ -266,6 +274,7 @@ mod admin_error {
     fn call_is_retriable<'this>(a0: &'this c::AdminError) -> bool { <c::AdminError>::is_retriable(a0) }
     fn traits_0(it: c::AdminError) -> impl Clone + Eq + PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
     fn traits_1(it: c::QueueError) -> impl From<c::AdminError> { it }
+    fn traits_2(it: c::ReplayError) -> impl From<c::AdminError> { it }
 }
 
 mod alert {
@@ -432,9 +441,12 @@ mod client {
     fn send_queues<'this>(a0: &'this c::Client) { is_send(<c::Client>::queues(a0)) }
     async fn call_queues_with_owners<'this>(a0: &'this c::Client) -> Result<Vec<(c::QueueListing, Option<c::QueueOwner>)>, c::CallError> { <c::Client>::queues_with_owners(a0).await }
     fn send_queues_with_owners<'this>(a0: &'this c::Client) { is_send(<c::Client>::queues_with_owners(a0)) }
+    async fn call_queue_details<'this>(a0: &'this c::Client) -> Result<Vec<c::QueueDetails>, c::CallError> { <c::Client>::queue_details(a0).await }
+    fn send_queue_details<'this>(a0: &'this c::Client) { is_send(<c::Client>::queue_details(a0)) }
     fn call_listed_queue<'this>(a0: &'this c::Client, a1: c::QueueListing) -> Result<c::Queue, c::QueueError> { <c::Client>::listed_queue(a0, a1) }
     fn call_admin<'this>(a0: &'this c::Client) -> c::Admin { <c::Client>::admin(a0) }
     fn call_cluster_id<'this>(a0: &'this c::Client) -> String { <c::Client>::cluster_id(a0) }
+    fn call_replay<'this>(a0: &'this c::Client, a1: impl Into<String>) -> c::ReplayBuilder { <c::Client>::replay(a0, a1) }
     async fn call_table<'this>(a0: &'this c::Client, a1: &str) -> Result<c::Table, c::TableError> { <c::Client>::table(a0, a1).await }
     fn send_table<'this>(a0: &'this c::Client, a1: &str) { is_send(<c::Client>::table(a0, a1)) }
     fn traits_0(it: c::Client) -> impl Clone + std::fmt::Debug + Send + Sync + Unpin { it }
@@ -450,6 +462,9 @@ mod client_builder {
     const fn call_backoff(a0: c::ClientBuilder, a1: c::Backoff) -> c::ClientBuilder { <c::ClientBuilder>::backoff(a0, a1) }
     const fn call_metadata_age_max(a0: c::ClientBuilder, a1: std::time::Duration) -> c::ClientBuilder { <c::ClientBuilder>::metadata_age_max(a0, a1) }
     const fn call_allow_auto_create_topics(a0: c::ClientBuilder, a1: bool) -> c::ClientBuilder { <c::ClientBuilder>::allow_auto_create_topics(a0, a1) }
+    const fn call_consumers_max(a0: c::ClientBuilder, a1: u32) -> c::ClientBuilder { <c::ClientBuilder>::consumers_max(a0, a1) }
+    const fn call_stall_timeout(a0: c::ClientBuilder, a1: std::time::Duration) -> c::ClientBuilder { <c::ClientBuilder>::stall_timeout(a0, a1) }
+    const fn call_session_thread(a0: c::ClientBuilder, a1: bool) -> c::ClientBuilder { <c::ClientBuilder>::session_thread(a0, a1) }
     const fn call_window_bytes(a0: c::ClientBuilder, a1: u32, a2: u32) -> c::ClientBuilder { <c::ClientBuilder>::window_bytes(a0, a1, a2) }
     fn call_connect_by<F, S>(a0: c::ClientBuilder, a1: impl Fn(String) -> F + Send + Sync + 'static) -> c::ClientBuilder where F: Future<Output = std::io::Result<S>> + Send + 'static, S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static { <c::ClientBuilder>::connect_by::<F, S>(a0, a1) }
     fn call_credentials(a0: c::ClientBuilder, a1: c::Credentials) -> c::ClientBuilder { <c::ClientBuilder>::credentials(a0, a1) }
@@ -594,23 +609,15 @@ mod consumed_records {
 mod consumer {
     use super::*;
     fn shape(it: &c::Consumer) { let c::Consumer { .. } = it;  }
-    async fn call_commit<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::commit(a0).await }
-    fn send_commit<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::commit(a0)) }
-    async fn call_commit_marked<'this>(a0: &'this c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::commit_marked(a0).await }
-    fn send_commit_marked<'this>(a0: &'this c::Consumer) { is_send(<c::Consumer>::commit_marked(a0)) }
-    async fn call_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) -> Result<(), c::CommitError> { <c::Consumer>::commit_offsets(a0, a1).await }
-    fn send_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) { is_send(<c::Consumer>::commit_offsets(a0, a1)) }
-    async fn call_rewind<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::rewind(a0).await }
-    fn send_rewind<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::rewind(a0)) }
-    fn call_mark_processed<'this>(a0: &'this c::Consumer, a1: &c::ConsumedRecord) { <c::Consumer>::mark_processed(a0, a1) }
-    fn call_state<'this>(a0: &'this c::Consumer) -> c::ConsumerState { <c::Consumer>::state(a0) }
-    fn call_read_fault<'this>(a0: &'this c::Consumer) -> Option<c::BrokerError> { <c::Consumer>::read_fault(a0) }
     async fn call_next<'this>(a0: &'this mut c::Consumer) -> Option<Result<c::ConsumedRecord, c::ConsumeError>> { <c::Consumer>::next(a0).await }
     fn send_next<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::next(a0)) }
     async fn call_next_batch<'this>(a0: &'this mut c::Consumer) -> Option<Result<c::ConsumedBatch, c::ConsumeError>> { <c::Consumer>::next_batch(a0).await }
     fn send_next_batch<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::next_batch(a0)) }
     const fn call_into_batches(a0: c::Consumer) -> c::ConsumerBatches { <c::Consumer>::into_batches(a0) }
     fn call_seek<'this>(a0: &'this mut c::Consumer, a1: &str, a2: u32, a3: c::Position) -> Result<(), c::NotAssigned> { <c::Consumer>::seek(a0, a1, a2, a3) }
+    fn call_seek_partition<'this>(a0: &'this mut c::Consumer, a1: &c::TopicName, a2: c::PartitionId, a3: c::Position) -> Result<(), c::NotAssigned> { <c::Consumer>::seek_partition(a0, a1, a2, a3) }
+    fn call_pause_partition<'this>(a0: &'this mut c::Consumer, a1: &c::TopicName, a2: c::PartitionId) -> Result<(), c::NotAssigned> { <c::Consumer>::pause_partition(a0, a1, a2) }
+    fn call_resume_partition<'this>(a0: &'this mut c::Consumer, a1: &c::TopicName, a2: c::PartitionId) -> Result<(), c::NotAssigned> { <c::Consumer>::resume_partition(a0, a1, a2) }
     fn call_seek_to_record<'this>(a0: &'this mut c::Consumer, a1: &c::ConsumedRecord) -> Result<(), c::NotAssigned> { <c::Consumer>::seek_to_record(a0, a1) }
     fn call_pause<'this>(a0: &'this mut c::Consumer, a1: &str, a2: u32) -> Result<(), c::NotAssigned> { <c::Consumer>::pause(a0, a1, a2) }
     fn call_resume<'this>(a0: &'this mut c::Consumer, a1: &str, a2: u32) -> Result<(), c::NotAssigned> { <c::Consumer>::resume(a0, a1, a2) }
@@ -623,6 +630,17 @@ mod consumer {
     fn send_close(a0: c::Consumer) { is_send(<c::Consumer>::close(a0)) }
     async fn call_close_after_failure(a0: c::Consumer) -> Result<(), c::CallError> { <c::Consumer>::close_after_failure(a0).await }
     fn send_close_after_failure(a0: c::Consumer) { is_send(<c::Consumer>::close_after_failure(a0)) }
+    async fn call_commit<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::commit(a0).await }
+    fn send_commit<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::commit(a0)) }
+    async fn call_commit_marked<'this>(a0: &'this c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::commit_marked(a0).await }
+    fn send_commit_marked<'this>(a0: &'this c::Consumer) { is_send(<c::Consumer>::commit_marked(a0)) }
+    async fn call_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) -> Result<(), c::CommitError> { <c::Consumer>::commit_offsets(a0, a1).await }
+    fn send_commit_offsets<'this>(a0: &'this c::Consumer, a1: Vec<c::OffsetCommit>) { is_send(<c::Consumer>::commit_offsets(a0, a1)) }
+    async fn call_rewind<'this>(a0: &'this mut c::Consumer) -> Result<(), c::CommitError> { <c::Consumer>::rewind(a0).await }
+    fn send_rewind<'this>(a0: &'this mut c::Consumer) { is_send(<c::Consumer>::rewind(a0)) }
+    fn call_mark_processed<'this>(a0: &'this c::Consumer, a1: &c::ConsumedRecord) { <c::Consumer>::mark_processed(a0, a1) }
+    fn call_state<'this>(a0: &'this c::Consumer) -> c::ConsumerState { <c::Consumer>::state(a0) }
+    fn call_read_fault<'this>(a0: &'this c::Consumer) -> Option<c::BrokerError> { <c::Consumer>::read_fault(a0) }
     fn traits_0(it: c::Consumer) -> impl futures_util::Stream<Item = Result<c::ConsumedRecord, c::ConsumeError>> + std::fmt::Debug + Send + Sync + Unpin { it }
 }
 
@@ -641,6 +659,7 @@ mod consumer_builder {
     fn call_subscribe<T: Into<String>>(a0: c::ConsumerBuilder, a1: impl IntoIterator<Item = T>) -> c::ConsumerBuilder { <c::ConsumerBuilder>::subscribe::<T>(a0, a1) }
     fn call_subscribe_pattern(a0: c::ConsumerBuilder, a1: impl Into<String>) -> c::ConsumerBuilder { <c::ConsumerBuilder>::subscribe_pattern(a0, a1) }
     const fn call_start(a0: c::ConsumerBuilder, a1: c::Position) -> c::ConsumerBuilder { <c::ConsumerBuilder>::start(a0, a1) }
+    fn call_start_with<F, E>(a0: c::ConsumerBuilder, a1: impl Fn(c::AssignedPartition) -> F + Send + Sync + 'static) -> c::ConsumerBuilder where F: Future<Output = Result<Option<c::Position>, E>> + Send + 'static, E: Into<Box<dyn std::error::Error + Send + Sync>> + 'static { <c::ConsumerBuilder>::start_with::<F, E>(a0, a1) }
     fn call_instance_id(a0: c::ConsumerBuilder, a1: impl Into<String>) -> c::ConsumerBuilder { <c::ConsumerBuilder>::instance_id(a0, a1) }
     fn call_client_id(a0: c::ConsumerBuilder, a1: impl Into<String>) -> c::ConsumerBuilder { <c::ConsumerBuilder>::client_id(a0, a1) }
     const fn call_assignor(a0: c::ConsumerBuilder, a1: c::Assignor) -> c::ConsumerBuilder { <c::ConsumerBuilder>::assignor(a0, a1) }
@@ -681,6 +700,7 @@ mod consumer_config_error {
     } }
     fn call_is_retriable<'this>(a0: &'this c::ConsumerConfigError) -> bool { <c::ConsumerConfigError>::is_retriable(a0) }
     fn traits_0(it: c::ConsumerConfigError) -> impl Clone + Eq + PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+    fn traits_1(it: c::ReplayError) -> impl From<c::ConsumerConfigError> { it }
 }
 
 mod consumer_state {
@@ -694,6 +714,7 @@ mod consumer_state {
         c::ConsumerState::Starting => {  }
         c::ConsumerState::PartitionsAdded(f0) => { let _: Is<(&Vec<c::TopicName>,)> = of((f0,)); }
         c::ConsumerState::Reading => {  }
+        c::ConsumerState::PartitionsStopped(f0) => { let _: Is<(&Vec<c::AssignedPartition>,)> = of((f0,)); }
         _ => {}
     } }
     fn traits_0(it: c::ConsumerState) -> impl Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
@@ -780,6 +801,12 @@ mod delivery_state {
     fn shape(it: &c::DeliveryState) { let c::DeliveryState { read_offset, records, .. } = it; let _: Is<(&u64, &Vec<c::SavedRecord>,)> = of((read_offset, records,)); }
     fn traits_0(it: c::DeliveryState) -> impl serde::ser::Serialize + Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
     fn traits_1<'de>(it: c::DeliveryState) -> impl serde::de::Deserialize<'de> { it }
+}
+
+mod difference {
+    use super::*;
+    fn shape(it: &c::Difference) { let c::Difference { kind, topics, group, is_loss, message, remedy, .. } = it; let _: Is<(&String, &Vec<String>, &Option<String>, &bool, &String, &String,)> = of((kind, topics, group, is_loss, message, remedy,)); }
+    fn traits_0(it: c::Difference) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod disk_check {
@@ -1078,6 +1105,8 @@ mod group_worker {
     fn shape(it: &c::GroupWorker) { let c::GroupWorker { .. } = it;  }
     fn call_concurrency(a0: c::GroupWorker, a1: usize) -> c::GroupWorker { <c::GroupWorker>::concurrency(a0, a1) }
     fn call_prefetch(a0: c::GroupWorker, a1: usize) -> c::GroupWorker { <c::GroupWorker>::prefetch(a0, a1) }
+    const fn call_order_by_partition(a0: c::GroupWorker) -> c::GroupWorker { <c::GroupWorker>::order_by_partition(a0) }
+    fn call_status<'this>(a0: &'this c::GroupWorker) -> c::WorkerStatus { <c::GroupWorker>::status(a0) }
     async fn call_run<F, R, E>(a0: c::GroupWorker, a1: F) -> Result<(), c::GroupWorkerError<E>> where F: Fn(c::ConsumedRecord) -> R, R: Future<Output = Result<(), E>> + Send + 'static, E: Send + 'static { <c::GroupWorker>::run::<F, R, E>(a0, a1).await }
     fn send_run<F: Send + Sync, R: Send + Sync, E: Send + Sync>(a0: c::GroupWorker, a1: F) where F: Fn(c::ConsumedRecord) -> R, R: Future<Output = Result<(), E>> + Send + 'static, E: Send + 'static { is_send(<c::GroupWorker>::run::<F, R, E>(a0, a1)) }
     async fn call_run_until<F, R, E>(a0: c::GroupWorker, a1: impl Future<Output = ()>, a2: F) -> Result<(), c::GroupWorkerError<E>> where F: Fn(c::ConsumedRecord) -> R, R: Future<Output = Result<(), E>> + Send + 'static, E: Send + 'static { <c::GroupWorker>::run_until::<F, R, E>(a0, a1, a2).await }
@@ -1255,7 +1284,7 @@ mod listed_offset {
 
 mod mirror_description {
     use super::*;
-    fn shape(it: &c::MirrorDescription) { let c::MirrorDescription { mirror, partitions, groups, queues, problems, topics_age, groups_age, .. } = it; let _: Is<(&c::MirrorListing, &Vec<c::MirroredPartition>, &Vec<c::MirroredGroup>, &Vec<c::RestingQueue>, &Vec<String>, &Option<std::time::Duration>, &Option<std::time::Duration>,)> = of((mirror, partitions, groups, queues, problems, topics_age, groups_age,)); }
+    fn shape(it: &c::MirrorDescription) { let c::MirrorDescription { mirror, partitions, groups, queues, problems, differences, topics_age, groups_age, .. } = it; let _: Is<(&c::MirrorListing, &Vec<c::MirroredPartition>, &Vec<c::MirroredGroup>, &Vec<c::RestingQueue>, &Vec<String>, &Vec<c::Difference>, &Option<std::time::Duration>, &Option<std::time::Duration>,)> = of((mirror, partitions, groups, queues, problems, differences, topics_age, groups_age,)); }
     fn traits_0(it: c::MirrorDescription) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -1267,7 +1296,7 @@ mod mirror_listing {
 
 mod mirror_settings {
     use super::*;
-    fn shape(it: &c::MirrorSettings) { let c::MirrorSettings { source, topics, excluded_topics, groups, replication_factor, configs, own_retention, rate_bytes, .. } = it; let _: Is<(&Option<String>, &Option<String>, &Option<String>, &Option<String>, &Option<u32>, &Vec<(String, String)>, &Option<bool>, &Option<u64>,)> = of((source, topics, excluded_topics, groups, replication_factor, configs, own_retention, rate_bytes,)); }
+    fn shape(it: &c::MirrorSettings) { let c::MirrorSettings { source, topics, excluded_topics, groups, replication_factor, configs, own_retention, rate_bytes, standby, .. } = it; let _: Is<(&Option<String>, &Option<String>, &Option<String>, &Option<String>, &Option<u32>, &Vec<(String, String)>, &Option<bool>, &Option<u64>, &Option<bool>,)> = of((source, topics, excluded_topics, groups, replication_factor, configs, own_retention, rate_bytes, standby,)); }
     fn traits_0(it: c::MirrorSettings) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -1369,7 +1398,8 @@ mod offset {
     const fn call_checked_add(a0: c::Offset, a1: u64) -> Option<c::Offset> { <c::Offset>::checked_add(a0, a1) }
     const fn call_distance_from(a0: c::Offset, a1: c::Offset) -> Option<u64> { <c::Offset>::distance_from(a0, a1) }
     const _: c::Offset = <c::Offset>::MAX;
-    fn traits_0(it: c::Offset) -> impl Clone + Eq + Ord + PartialEq + PartialOrd + Default + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Copy + Send + Sync + Unpin + std::ops::Add<u64, Output = c::Offset> + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+    fn traits_0(it: c::Offset) -> impl serde::ser::Serialize + Clone + Eq + Ord + PartialEq + PartialOrd + Default + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Copy + Send + Sync + Unpin + std::ops::Add<u64, Output = c::Offset> + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+    fn traits_1<'de>(it: c::Offset) -> impl serde::de::Deserialize<'de> { it }
 }
 
 mod offset_check {
@@ -1476,7 +1506,8 @@ mod partition_id {
     fn shape(it: &c::PartitionId) { let c::PartitionId { .. } = it;  }
     const fn call_new(a0: u32) -> c::PartitionId { <c::PartitionId>::new(a0) }
     const fn call_get(a0: c::PartitionId) -> u32 { <c::PartitionId>::get(a0) }
-    fn traits_0(it: c::PartitionId) -> impl Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+    fn traits_0(it: c::PartitionId) -> impl serde::ser::Serialize + Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+    fn traits_1<'de>(it: c::PartitionId) -> impl serde::de::Deserialize<'de> { it }
 }
 
 mod partition_move {
@@ -1507,6 +1538,7 @@ mod position {
     } }
     fn traits_0(it: c::Position) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
     fn traits_1(it: tidelog_proto::api::Position) -> impl From<c::Position> { it }
+    fn traits_2(it: c::ReplayBound) -> impl From<c::Position> { it }
 }
 
 mod produce_error {
@@ -1577,13 +1609,14 @@ mod promotion {
     fn call_new(a0: impl Into<String>) -> c::Promotion { <c::Promotion>::new(a0) }
     fn call_topic(a0: c::Promotion, a1: impl Into<String>) -> c::Promotion { <c::Promotion>::topic(a0, a1) }
     const fn call_force(a0: c::Promotion, a1: bool) -> c::Promotion { <c::Promotion>::force(a0, a1) }
+    fn call_stop_at_losses(a0: c::Promotion, a1: impl IntoIterator<Item = impl Into<String>>) -> c::Promotion { <c::Promotion>::stop_at_losses(a0, a1) }
     fn call_idle_for(a0: c::Promotion, a1: std::time::Duration) -> c::Promotion { <c::Promotion>::idle_for(a0, a1) }
     fn traits_0(it: c::Promotion) -> impl Clone + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod promotion_step {
     use super::*;
-    fn shape(it: &c::PromotionStep) { let c::PromotionStep { waiting_for, has_begun, partitions, .. } = it; let _: Is<(&Vec<String>, &bool, &Vec<c::MirroredPartition>,)> = of((waiting_for, has_begun, partitions,)); }
+    fn shape(it: &c::PromotionStep) { let c::PromotionStep { waiting_for, has_begun, partitions, differences, omissions, has_bindings, .. } = it; let _: Is<(&Vec<String>, &bool, &Vec<c::MirroredPartition>, &Vec<c::Difference>, &Vec<String>, &bool,)> = of((waiting_for, has_begun, partitions, differences, omissions, has_bindings,)); }
     fn traits_0(it: c::PromotionStep) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -1602,15 +1635,15 @@ mod queue {
     fn send_delete(a0: c::Queue) { is_send(<c::Queue>::delete(a0)) }
     async fn call_attach_dead_letter_topic<'this>(a0: &'this c::Queue, a1: &str) -> Result<c::Queue, c::QueueError> { <c::Queue>::attach_dead_letter_topic(a0, a1).await }
     fn send_attach_dead_letter_topic<'this>(a0: &'this c::Queue, a1: &str) { is_send(<c::Queue>::attach_dead_letter_topic(a0, a1)) }
+    async fn call_owner<'this>(a0: &'this c::Queue) -> Result<Option<c::QueueOwner>, c::QueueError> { <c::Queue>::owner(a0).await }
+    fn send_owner<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::owner(a0)) }
+    async fn call_set_owner<'this>(a0: &'this c::Queue, a1: &c::Name) -> Result<(), c::QueueError> { <c::Queue>::set_owner(a0, a1).await }
+    fn send_set_owner<'this>(a0: &'this c::Queue, a1: &c::Name) { is_send(<c::Queue>::set_owner(a0, a1)) }
     async fn call_describe<'this>(a0: &'this c::Queue) -> Result<c::QueueDescription, c::QueueError> { <c::Queue>::describe(a0).await }
     fn send_describe<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::describe(a0)) }
     fn call_missing_partitions<'this>(a0: &'this c::Queue, a1: &c::QueueDescription) -> Result<Vec<u32>, c::QueueError> { <c::Queue>::missing_partitions(a0, a1) }
     async fn call_reading<'this>(a0: &'this c::Queue) -> Result<c::QueueReading, c::QueueError> { <c::Queue>::reading(a0).await }
     fn send_reading<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::reading(a0)) }
-    async fn call_owner<'this>(a0: &'this c::Queue) -> Result<Option<c::QueueOwner>, c::QueueError> { <c::Queue>::owner(a0).await }
-    fn send_owner<'this>(a0: &'this c::Queue) { is_send(<c::Queue>::owner(a0)) }
-    async fn call_set_owner<'this>(a0: &'this c::Queue, a1: &c::Name) -> Result<(), c::QueueError> { <c::Queue>::set_owner(a0, a1).await }
-    fn send_set_owner<'this>(a0: &'this c::Queue, a1: &c::Name) { is_send(<c::Queue>::set_owner(a0, a1)) }
     async fn call_change_records<'this>(a0: &'this c::Queue, a1: u32, a2: &[u64], a3: c::RecordAction) -> Result<c::ChangedRecords, c::QueueError> { <c::Queue>::change_records(a0, a1, a2, a3).await }
     fn send_change_records<'this>(a0: &'this c::Queue, a1: u32, a2: &[u64], a3: c::RecordAction) { is_send(<c::Queue>::change_records(a0, a1, a2, a3)) }
     async fn call_change_selected<'this>(a0: &'this c::Queue, a1: c::RecordSelection, a2: c::RecordAction, a3: c::Pace) -> Result<c::ChangeSummary, c::QueueError> { <c::Queue>::change_selected(a0, a1, a2, a3).await }
@@ -1694,6 +1727,12 @@ mod queue_description {
     use super::*;
     fn shape(it: &c::QueueDescription) { let c::QueueDescription { partitions, members } = it; let _: Is<(&Vec<c::QueuePartition>, &Vec<c::QueueMember>,)> = of((partitions, members,)); }
     fn traits_0(it: c::QueueDescription) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod queue_details {
+    use super::*;
+    fn shape(it: &c::QueueDetails) { let c::QueueDetails { listing, owner, managed_by, owns_topic, .. } = it; let _: Is<(&c::QueueListing, &Option<c::QueueOwner>, &Option<String>, &bool,)> = of((listing, owner, managed_by, owns_topic,)); }
+    fn traits_0(it: c::QueueDetails) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod queue_error {
@@ -1943,10 +1982,121 @@ mod record_view {
     fn traits_0<'a>(it: c::RecordView<'a>) -> impl Clone + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
+mod replacement {
+    use super::*;
+    fn shape(it: &c::Replacement) { let c::Replacement { topics, differences, .. } = it; let _: Is<(&Vec<String>, &Vec<c::Difference>,)> = of((topics, differences,)); }
+    fn traits_0(it: c::Replacement) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod replay {
+    use super::*;
+    fn shape(it: &c::Replay) { let c::Replay { .. } = it;  }
+    async fn call_next<'this>(a0: &'this mut c::Replay) -> Option<Result<c::ConsumedRecord, c::ReplayError>> { <c::Replay>::next(a0).await }
+    fn send_next<'this>(a0: &'this mut c::Replay) { is_send(<c::Replay>::next(a0)) }
+    async fn call_next_unpaced<'this>(a0: &'this mut c::Replay) -> Option<Result<c::ConsumedRecord, c::ReplayError>> { <c::Replay>::next_unpaced(a0).await }
+    fn send_next_unpaced<'this>(a0: &'this mut c::Replay) { is_send(<c::Replay>::next_unpaced(a0)) }
+    fn call_due<'this>(a0: &'this mut c::Replay, a1: &c::ConsumedRecord) -> Option<tokio::time::Instant> { <c::Replay>::due(a0, a1) }
+    const fn call_cursor<'this>(a0: &'this c::Replay) -> &'this c::ReplayCursor { <c::Replay>::cursor(a0) }
+    const fn call_progress<'this>(a0: &'this c::Replay) -> c::ReplayProgress { <c::Replay>::progress(a0) }
+    fn traits_0(it: c::Replay) -> impl futures_util::Stream<Item = Result<c::ConsumedRecord, c::ReplayError>> + std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod replay_bound {
+    use super::*;
+    fn shape(it: &c::ReplayBound) { match it {
+        c::ReplayBound::Start => {  }
+        c::ReplayBound::End => {  }
+        c::ReplayBound::Offset(f0) => { let _: Is<(&c::Offset,)> = of((f0,)); }
+        c::ReplayBound::Timestamp(f0) => { let _: Is<(&i64,)> = of((f0,)); }
+        c::ReplayBound::Group(f0) => { let _: Is<(&String,)> = of((f0,)); }
+        c::ReplayBound::Offsets(f0) => { let _: Is<(&std::collections::BTreeMap<u32, c::Offset>,)> = of((f0,)); }
+        _ => {}
+    } }
+    fn call_group(a0: impl Into<String>) -> c::ReplayBound { <c::ReplayBound>::group(a0) }
+    fn call_offsets(a0: impl IntoIterator<Item = (u32, u64)>) -> c::ReplayBound { <c::ReplayBound>::offsets(a0) }
+    fn traits_0(it: c::ReplayBound) -> impl Clone + Eq + PartialEq + From<std::collections::BTreeMap<u32, c::Offset>> + From<std::collections::HashMap<c::PartitionId, c::Offset>> + From<std::time::SystemTime> + From<c::Offset> + From<c::Position> + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod replay_builder {
+    use super::*;
+    fn shape(it: &c::ReplayBuilder) { let c::ReplayBuilder { .. } = it;  }
+    fn call_from(a0: c::ReplayBuilder, a1: impl Into<c::ReplayBound>) -> c::ReplayBuilder { <c::ReplayBuilder>::from(a0, a1) }
+    fn call_to(a0: c::ReplayBuilder, a1: impl Into<c::ReplayBound>) -> c::ReplayBuilder { <c::ReplayBuilder>::to(a0, a1) }
+    fn call_partitions(a0: c::ReplayBuilder, a1: impl IntoIterator<Item = u32>) -> c::ReplayBuilder { <c::ReplayBuilder>::partitions(a0, a1) }
+    fn call_resume(a0: c::ReplayBuilder, a1: impl Into<Option<c::ReplayCursor>>) -> c::ReplayBuilder { <c::ReplayBuilder>::resume(a0, a1) }
+    const fn call_merge_by_time(a0: c::ReplayBuilder) -> c::ReplayBuilder { <c::ReplayBuilder>::merge_by_time(a0) }
+    fn call_filter(a0: c::ReplayBuilder, a1: impl Into<String>) -> c::ReplayBuilder { <c::ReplayBuilder>::filter(a0, a1) }
+    const fn call_speed(a0: c::ReplayBuilder, a1: f64) -> c::ReplayBuilder { <c::ReplayBuilder>::speed(a0, a1) }
+    const fn call_wait_max(a0: c::ReplayBuilder, a1: std::time::Duration) -> c::ReplayBuilder { <c::ReplayBuilder>::wait_max(a0, a1) }
+    const fn call_records_per_second(a0: c::ReplayBuilder, a1: f64) -> c::ReplayBuilder { <c::ReplayBuilder>::records_per_second(a0, a1) }
+    const fn call_bytes_per_second(a0: c::ReplayBuilder, a1: u64) -> c::ReplayBuilder { <c::ReplayBuilder>::bytes_per_second(a0, a1) }
+    const fn call_isolation_level(a0: c::ReplayBuilder, a1: c::IsolationLevel) -> c::ReplayBuilder { <c::ReplayBuilder>::isolation_level(a0, a1) }
+    const fn call_buffer_bytes(a0: c::ReplayBuilder, a1: u32) -> c::ReplayBuilder { <c::ReplayBuilder>::buffer_bytes(a0, a1) }
+    const fn call_decode_limits(a0: c::ReplayBuilder, a1: c::DecodeLimits) -> c::ReplayBuilder { <c::ReplayBuilder>::decode_limits(a0, a1) }
+    async fn call_build(a0: c::ReplayBuilder) -> Result<c::Replay, c::ReplayError> { <c::ReplayBuilder>::build(a0).await }
+    fn send_build(a0: c::ReplayBuilder) { is_send(<c::ReplayBuilder>::build(a0)) }
+    fn traits_0(it: c::ReplayBuilder) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod replay_cursor {
+    use super::*;
+    fn shape(it: &c::ReplayCursor) { let c::ReplayCursor { .. } = it;  }
+    const fn call_topic<'this>(a0: &'this c::ReplayCursor) -> &'this c::TopicName { <c::ReplayCursor>::topic(a0) }
+    fn call_partitions<'this>(a0: &'this c::ReplayCursor) -> impl Iterator<Item = (c::PartitionId, std::ops::Range<c::Offset>)> { <c::ReplayCursor>::partitions(a0) }
+    fn call_is_finished<'this>(a0: &'this c::ReplayCursor) -> bool { <c::ReplayCursor>::is_finished(a0) }
+    fn traits_0(it: c::ReplayCursor) -> impl serde::ser::Serialize + Clone + Eq + PartialEq + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe + std::str::FromStr<Err = c::ReplayCursorError> { it }
+    fn traits_1<'de>(it: c::ReplayCursor) -> impl serde::de::Deserialize<'de> { it }
+}
+
+mod replay_cursor_error {
+    use super::*;
+    fn shape(it: &c::ReplayCursorError) { let c::ReplayCursorError { .. } = it;  }
+    fn traits_0(it: c::ReplayCursorError) -> impl Clone + Eq + PartialEq + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod replay_error {
+    use super::*;
+    fn shape(it: &c::ReplayError) { match it {
+        c::ReplayError::RecordsDeleted { topic, partition, offsets, .. } => { let _: Is<(&c::TopicName, &c::PartitionId, &std::ops::Range<c::Offset>,)> = of((topic, partition, offsets,)); }
+        c::ReplayError::TopicRecreated { topic, .. } => { let _: Is<(&c::TopicName,)> = of((topic,)); }
+        c::ReplayError::OtherTopic { topic, of_cursor, .. } => { let _: Is<(&c::TopicName, &c::TopicName,)> = of((topic, of_cursor,)); }
+        c::ReplayError::BeyondLogEnd { topic, partition, offset, log_end, .. } => { let _: Is<(&c::TopicName, &c::PartitionId, &c::Offset, &c::Offset,)> = of((topic, partition, offset, log_end,)); }
+        c::ReplayError::Backwards => {  }
+        c::ReplayError::OffsetMissing { topic, partition, .. } => { let _: Is<(&c::TopicName, &c::PartitionId,)> = of((topic, partition,)); }
+        c::ReplayError::GroupWithoutOffsets { topic, group_id, .. } => { let _: Is<(&c::TopicName, &String,)> = of((topic, group_id,)); }
+        c::ReplayError::Pace { name, .. } => { let _: Is<(&&'static str,)> = of((name,)); }
+        c::ReplayError::Lookup(f0) => { let _: Is<(&c::AdminError,)> = of((f0,)); }
+        c::ReplayError::Config(f0) => { let _: Is<(&c::ConsumerConfigError,)> = of((f0,)); }
+        c::ReplayError::Consume(f0) => { let _: Is<(&c::ConsumeError,)> = of((f0,)); }
+        _ => {}
+    } }
+    fn call_is_retriable<'this>(a0: &'this c::ReplayError) -> bool { <c::ReplayError>::is_retriable(a0) }
+    fn traits_0(it: c::ReplayError) -> impl Clone + Eq + PartialEq + From<c::AdminError> + From<c::ConsumerConfigError> + std::error::Error + std::fmt::Debug + std::fmt::Display + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod replay_progress {
+    use super::*;
+    fn shape(it: &c::ReplayProgress) { let c::ReplayProgress { records, bytes, offsets_left, offsets_total, .. } = it; let _: Is<(&u64, &u64, &u64, &u64,)> = of((records, bytes, offsets_left, offsets_total,)); }
+    fn call_fraction<'this>(a0: &'this c::ReplayProgress) -> f64 { <c::ReplayProgress>::fraction(a0) }
+    fn traits_0(it: c::ReplayProgress) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod replica_damage {
+    use super::*;
+    fn shape(it: &c::ReplicaDamage) { let c::ReplicaDamage { start, loss, .. } = it; let _: Is<(&c::Offset, &String,)> = of((start, loss,)); }
+    fn traits_0(it: c::ReplicaDamage) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
 mod replica_description {
     use super::*;
     fn shape(it: &c::ReplicaDescription) { let c::ReplicaDescription { log_start_offset, high_watermark, log_end_offset, log_bytes } = it; let _: Is<(&c::Offset, &c::Offset, &c::Offset, &u64,)> = of((log_start_offset, high_watermark, log_end_offset, log_bytes,)); }
     fn traits_0(it: c::ReplicaDescription) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Copy + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
+}
+
+mod replica_state {
+    use super::*;
+    fn shape(it: &c::ReplicaState) { let c::ReplicaState { last_epoch, end, damage, .. } = it; let _: Is<(&c::LeaderEpoch, &c::Offset, &Option<c::ReplicaDamage>,)> = of((last_epoch, end, damage,)); }
+    fn traits_0(it: c::ReplicaState) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
 mod resource {
@@ -1981,7 +2131,7 @@ mod resting_queue {
 
 mod restore_report {
     use super::*;
-    fn shape(it: &c::RestoreReport) { let c::RestoreReport { is_check, cluster_id, saved_ms, topic_count, topics, groups, config_count, user_count, amqp_entry_count, warnings, .. } = it; let _: Is<(&bool, &String, &Option<i64>, &u32, &Vec<c::RestoredTopic>, &std::collections::BTreeMap<String, c::RestoredGroup>, &u32, &u32, &u32, &Vec<String>,)> = of((is_check, cluster_id, saved_ms, topic_count, topics, groups, config_count, user_count, amqp_entry_count, warnings,)); }
+    fn shape(it: &c::RestoreReport) { let c::RestoreReport { is_check, cluster_id, saved_ms, topic_count, topics, groups, config_count, user_count, amqp_entry_count, warnings, differences, .. } = it; let _: Is<(&bool, &String, &Option<i64>, &u32, &Vec<c::RestoredTopic>, &std::collections::BTreeMap<String, c::RestoredGroup>, &u32, &u32, &u32, &Vec<String>, &Vec<c::Difference>,)> = of((is_check, cluster_id, saved_ms, topic_count, topics, groups, config_count, user_count, amqp_entry_count, warnings, differences,)); }
     fn traits_0(it: c::RestoreReport) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -2028,7 +2178,7 @@ mod rule {
 
 mod saved_cluster {
     use super::*;
-    fn shape(it: &c::SavedCluster) { let c::SavedCluster { cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault, .. } = it; let _: Is<(&String, &bool, &Option<i64>, &u32, &u32, &Option<String>,)> = of((cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault,)); }
+    fn shape(it: &c::SavedCluster) { let c::SavedCluster { cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault, copy_of, taken_over_by, .. } = it; let _: Is<(&String, &bool, &Option<i64>, &u32, &u32, &Option<String>, &Vec<String>, &Vec<String>,)> = of((cluster_id, is_own, saved_ms, topic_count, tiered_topic_count, fault, copy_of, taken_over_by,)); }
     fn traits_0(it: c::SavedCluster) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -2047,7 +2197,7 @@ mod saved_record {
 
 mod saved_topic {
     use super::*;
-    fn shape(it: &c::SavedTopic) { let c::SavedTopic { name, topic_id, partition_count, is_tiered, is_deleted, purge_at_ms, partitions, fault, .. } = it; let _: Is<(&String, &c::TopicId, &u32, &bool, &bool, &Option<i64>, &Vec<c::SavedPartition>, &Option<String>,)> = of((name, topic_id, partition_count, is_tiered, is_deleted, purge_at_ms, partitions, fault,)); }
+    fn shape(it: &c::SavedTopic) { let c::SavedTopic { name, topic_id, partition_count, is_tiered, is_deleted, purge_at_ms, restorable_until_ms, partitions, fault, .. } = it; let _: Is<(&String, &c::TopicId, &u32, &bool, &bool, &Option<i64>, &Option<i64>, &Vec<c::SavedPartition>, &Option<String>,)> = of((name, topic_id, partition_count, is_tiered, is_deleted, purge_at_ms, restorable_until_ms, partitions, fault,)); }
     fn traits_0(it: c::SavedTopic) -> impl Clone + Eq + PartialEq + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -2226,7 +2376,7 @@ mod tier_fault {
 
 mod tier_restore {
     use super::*;
-    fn shape(it: &c::TierRestore) { let c::TierRestore { cluster_id, topic, new_name, own, .. } = it; let _: Is<(&Option<String>, &Option<String>, &Option<String>, &bool,)> = of((cluster_id, topic, new_name, own,)); }
+    fn shape(it: &c::TierRestore) { let c::TierRestore { cluster_id, topic, new_name, own, dry_run, .. } = it; let _: Is<(&Option<String>, &Option<String>, &Option<String>, &bool, &bool,)> = of((cluster_id, topic, new_name, own, dry_run,)); }
     fn traits_0(it: c::TierRestore) -> impl Clone + Eq + PartialEq + Default + std::fmt::Debug + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe { it }
 }
 
@@ -2298,7 +2448,7 @@ mod topic_name {
     const _: usize = <c::TopicName>::BYTES_MAX;
     fn call_new(a0: impl Into<String>) -> Result<c::TopicName, tidelog_proto::ids::TopicNameError> { <c::TopicName>::new(a0) }
     fn call_as_str<'this>(a0: &'this c::TopicName) -> &'this str { <c::TopicName>::as_str(a0) }
-    fn traits_0(it: c::TopicName) -> impl std::borrow::Borrow<str> + Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Send + Sync + Unpin + std::panic::RefUnwindSafe + std::panic::UnwindSafe + std::str::FromStr<Err = tidelog_proto::ids::TopicNameError> { it }
+    fn traits_0(it: c::TopicName) -> impl std::borrow::Borrow<str> + Clone + Eq + Ord + PartialEq + PartialOrd + std::fmt::Debug + std::fmt::Display + std::hash::Hash + Send + Sync + Unpin + std::ops::Deref<Target = str> + std::panic::RefUnwindSafe + std::panic::UnwindSafe + std::str::FromStr<Err = tidelog_proto::ids::TopicNameError> { it }
 }
 
 mod trace_context {
@@ -2493,8 +2643,20 @@ mod worker {
     fn send_run<F: Send + Sync, R: Send + Sync, T: Send + Sync>(a0: c::Worker, a1: F) where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: c::TaskResult + 'static { is_send(<c::Worker>::run::<F, R, T>(a0, a1)) }
     async fn call_run_until<F, R, T>(a0: c::Worker, a1: impl Future<Output = ()>, a2: F) -> Result<(), c::QueueError> where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: c::TaskResult + 'static { <c::Worker>::run_until::<F, R, T>(a0, a1, a2).await }
     fn send_run_until<F: Send + Sync, R: Send + Sync, T: Send + Sync>(a0: c::Worker, a1: impl Future<Output = ()> + Send + Sync, a2: F) where F: Fn(c::JobContext) -> R, R: Future<Output = Result<T, c::Failure>> + Send + 'static, T: c::TaskResult + 'static { is_send(<c::Worker>::run_until::<F, R, T>(a0, a1, a2)) }
+    async fn call_run_anyhow<F, R, T>(a0: c::Worker, a1: F) -> Result<(), c::QueueError> where F: Fn(c::JobContext) -> R, R: Future<Output = anyhow::Result<T>> + Send + 'static, T: c::TaskResult + 'static { <c::Worker>::run_anyhow::<F, R, T>(a0, a1).await }
+    fn send_run_anyhow<F: Send + Sync, R: Send + Sync, T: Send + Sync>(a0: c::Worker, a1: F) where F: Fn(c::JobContext) -> R, R: Future<Output = anyhow::Result<T>> + Send + 'static, T: c::TaskResult + 'static { is_send(<c::Worker>::run_anyhow::<F, R, T>(a0, a1)) }
+    async fn call_run_anyhow_until<F, R, T>(a0: c::Worker, a1: impl Future<Output = ()>, a2: F) -> Result<(), c::QueueError> where F: Fn(c::JobContext) -> R, R: Future<Output = anyhow::Result<T>> + Send + 'static, T: c::TaskResult + 'static { <c::Worker>::run_anyhow_until::<F, R, T>(a0, a1, a2).await }
+    fn send_run_anyhow_until<F: Send + Sync, R: Send + Sync, T: Send + Sync>(a0: c::Worker, a1: impl Future<Output = ()> + Send + Sync, a2: F) where F: Fn(c::JobContext) -> R, R: Future<Output = anyhow::Result<T>> + Send + 'static, T: c::TaskResult + 'static { is_send(<c::Worker>::run_anyhow_until::<F, R, T>(a0, a1, a2)) }
     fn call_transactional(a0: c::Worker, a1: c::TransactionalProducer) -> c::TransactionalWorker { <c::Worker>::transactional(a0, a1) }
     fn traits_0(it: c::Worker) -> impl std::fmt::Debug + Send + Sync + Unpin { it }
+}
+
+mod worker_status {
+    use super::*;
+    fn shape(it: &c::WorkerStatus) { let c::WorkerStatus { .. } = it;  }
+    fn call_state<'this>(a0: &'this c::WorkerStatus) -> c::ConsumerState { <c::WorkerStatus>::state(a0) }
+    fn call_is_ready<'this>(a0: &'this c::WorkerStatus) -> bool { <c::WorkerStatus>::is_ready(a0) }
+    fn traits_0(it: c::WorkerStatus) -> impl Clone + Default + std::fmt::Debug + Send + Sync + Unpin { it }
 }
 
 mod partitioner_key_hash {
