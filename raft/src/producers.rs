@@ -238,15 +238,6 @@ impl Producers {
         }
     }
 
-    /// Drops what a snapshot below cluster version 4 has no field for.
-    pub(crate) fn forget_stored_before(&mut self) {
-        for id in self.by_last_index.values() {
-            if let Some(producer) = self.by_id.get_mut(id) {
-                producer.stored_before = 0;
-            }
-        }
-    }
-
     pub(crate) fn count(&self) -> usize {
         self.by_id.len()
     }

@@ -82,8 +82,6 @@ CHECKS = [
     Check("compat/protocols", 15, 'tests/compat/protocols check --tidelog "$TIDELOG"'),
     Check("compat/storage", 15, 'tests/compat/storage check --tidelog "$TIDELOG"'),
     Check("compat/upgrade", 30, 'tests/compat/upgrade "$RELEASED" "$TIDELOG"', f"{ACCOUNTS} PROVE"),
-    Check("compat/upgrade-0.3", 30, 'tests/compat/upgrade "$OLDER_RELEASE" "$TIDELOG"', f"{ACCOUNTS} PROVE"),
-    Check("compat/moves", 10, 'tests/compat/moves "$OLDER_RELEASE" "$TIDELOG"'),
     Check("compat/programs", 45, "tests/compat/programs", "compiler"),
 
     Check("faults/slice", 30, 'tests/prove/slice "$TIDELOG"', "strace PROVE"),

@@ -86,8 +86,6 @@ BUILDS = {
     "PROVE": Build("cargo test --workspace --locked --no-run", "debug/prove"),
     "SIMULATE": Build("cargo build --release --locked -p tidelog-simulation", "release/simulate"),
     "RELEASED": Build("tests/compat/upgrade --build-release", "releases/tidelog"),
-    # The last release below cluster version 4.
-    "OLDER_RELEASE": Build("tests/compat/upgrade --build-release b95744c7", "releases/tidelog-b95744c7"),
     "BENCHES": Build("cargo build --release --locked -p tidelog -p tidelog-benches", "release"),
 }
 KNOWN = {*INSTALLERS, *CONDITIONS, *REQUIREMENTS, *BUILDS, "RESULTS", "SEED"}

@@ -4,14 +4,10 @@
 mod lost_time;
 mod machine;
 
-use std::sync::Arc;
-
 use futures_util::future::join_all;
 use tidelog_client::{BrokerId, Client, ConfigChange, NewTopic, Record, RecordSelection, Schedule};
-use tidelog_log::environment::RealEnvironment;
 use tidelog_prove::until;
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataOutcome, ScheduleCursor};
-use tidelog_raft::{Host, HostConfig};
+use tidelog_raft::metadata::{MetadataCommand, MetadataOutcome, ScheduleCursor};
 use tidelog_server::Broker;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -277,25 +273,13 @@ async fn a_job_with_an_old_timestamp_is_new_although_the_log_is_ahead() {
 
 /// Regression: the `[topic]` section of the leader's file alone decided what all replicas deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_config_file_deletes_nothing_before_and_after_the_cluster_upgrade() {
+async fn one_config_file_deletes_nothing() {
     let machines = Machine::several(3);
-    let environment = Arc::new(RealEnvironment::new());
-    let host = Host::open(environment, machines[0].dir.path(), BrokerId::new(1), HostConfig::default()).unwrap();
-    let metadata = host.open_metadata().await.unwrap();
-    let cluster_id = host.me().identity.cluster_id;
-    metadata
-        .propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version: ClusterVersion::THIRD })
-        .await
-        .unwrap();
-    metadata.close().await.unwrap();
-    drop(metadata);
-    tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
 
     let short = [("topic.retention_ms", "1")];
     let (mut brokers, client) = start(&machines, [&[], &[], &short]).await;
     send(&client, [Record::to("kept").value("new")]).await;
     assert_eq!(kept_by(&client, 3).await, ["new"]);
-    client.admin().upgrade_cluster().await.unwrap();
     stop(brokers.split_off(2)).await;
     brokers.push(machines[2].start(&short).await);
     assert_eq!(kept_by(&client, 3).await, ["new"]);

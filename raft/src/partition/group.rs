@@ -110,7 +110,6 @@ impl Group {
     pub(crate) async fn open(parts: ReplicaParts, kind: GroupKind) -> Result<Self, OpenGroupError> {
         let mut partition = None;
         let mut groups = None;
-        let metadata = parts.peers.metadata().map(|metadata| metadata.state());
         let machine = |content: Option<StateContent>, log: &Arc<ReplicaLog>| {
             let (records, known_groups) = match (kind, content) {
                 (_, None) => (DataContent::empty(), CoordinatorState::default()),
@@ -118,7 +117,7 @@ impl Group {
                 (GroupKind::ConsumerGroups, Some(StateContent::Coordinator(groups))) => (DataContent::empty(), groups),
                 _ => return Err(OpenGroupError::OtherKind),
             };
-            let machine = DataMachine::new(&records, Arc::clone(log)).with_metadata(metadata.clone());
+            let machine = DataMachine::new(&records, Arc::clone(log));
             partition = Some(Arc::clone(machine.partition()));
             Ok(match kind {
                 GroupKind::Records => Machine::Data(machine),
@@ -244,15 +243,6 @@ impl Group {
     #[must_use]
     pub fn voters(&self) -> BTreeSet<ReplicaId> {
         self.replica.raft.voter_ids().collect()
-    }
-
-    /// Checks whether this replica's own log shows a membership change in progress that removes it as a voter.
-    #[must_use]
-    pub fn is_leaving(&self) -> bool {
-        let metrics = self.replica.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let configs = metrics.membership_config.membership().get_joint_config();
-        matches!(&configs[..], [old, new] if old.contains(&self.replica.id) && !new.contains(&self.replica.id))
     }
 
     /// Asks `replicas` whether they have committed all entries of this one, which is closed; `None` if none can tell.

@@ -6,11 +6,9 @@ use std::sync::Arc;
 
 use tidelog_proto::frame::{Frame, FrameType};
 use tidelog_proto::ids::{Offset, RaftIndex};
-use tidelog_state::metadata::{ClusterVersion, MetadataState};
 use tidelog_state::queues::QueueChange;
 use tidelog_state::tier::TierEntry;
 use tidelog_state::transactions::{LedgerEntry, ProducerIdAndEpoch, TransactionError};
-use tokio::sync::watch;
 
 use crate::consensus::apply_result::{Outcome, foreign_entry};
 use crate::consensus::replica_log::{PublishedEnds, ReplicaLog, raise_high_watermark};
@@ -30,9 +28,6 @@ pub(crate) struct DataMachine {
     log_start_offset: Offset,
     /// A copy from the ledger, so that partitions without transactions never take its lock.
     first_unstable_offset: Option<Offset>,
-    /// The source of the cluster version; `None` without a metadata group. Replicas learn of an upgrade at different
-    /// entries, so the version decides only how the state is stored, never the outcome of an entry.
-    metadata: Option<watch::Receiver<MetadataState>>,
 }
 
 impl DataMachine {
@@ -41,15 +36,7 @@ impl DataMachine {
         let DataContent { high_watermark, log_start_offset, .. } = *content;
         let partition = Arc::new(Partition::new(content));
         let first_unstable_offset = content.ledger.first_unstable_offset();
-        Self { partition, log, next_offset: high_watermark, log_start_offset, first_unstable_offset, metadata: None }
-    }
-
-    pub(crate) fn with_metadata(self, metadata: Option<watch::Receiver<MetadataState>>) -> Self {
-        Self { metadata, ..self }
-    }
-
-    fn has_fourth_version(&self) -> bool {
-        self.metadata.as_ref().and_then(|metadata| metadata.borrow().cluster_version()) >= Some(ClusterVersion::FOURTH)
+        Self { partition, log, next_offset: high_watermark, log_start_offset, first_unstable_offset }
     }
 
     pub(crate) fn partition(&self) -> &Arc<Partition> {
@@ -122,16 +109,11 @@ impl DataMachine {
     }
 
     fn apply_to_ledger(&mut self, entry: &LedgerEntry, time_ms: i64) -> Result<(), TransactionError> {
-        let joins_aborts = self.has_fourth_version();
         let mut ledger = self.partition.ledger();
         let producer_id = match entry {
             LedgerEntry::Begin(begin) => ledger.begin(begin, self.next_offset, time_ms).map(|()| begin.producer.id)?,
-            LedgerEntry::End(end) if joins_aborts => {
-                ledger.end_joining_aborts(*end, self.next_offset, time_ms);
-                end.producer_id
-            }
             LedgerEntry::End(end) => {
-                ledger.end(*end, self.next_offset, time_ms);
+                ledger.end_joining_aborts(*end, self.next_offset, time_ms);
                 end.producer_id
             }
         };
@@ -168,10 +150,7 @@ impl DataMachine {
 
     pub(crate) fn content(&self) -> StateContent {
         let ledger = self.partition.ledger().clone();
-        let mut producers = self.partition.sequencer().committed().clone();
-        if !self.has_fourth_version() {
-            producers.forget_stored_before();
-        }
+        let producers = self.partition.sequencer().committed().clone();
         StateContent::Data(DataContent {
             high_watermark: self.next_offset,
             log_start_offset: self.log_start_offset,

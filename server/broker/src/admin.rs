@@ -39,7 +39,19 @@ pub async fn serve<A: Authorization, Q: Debug, T: Debug>(
     request: Q,
     call: impl AsyncFnOnce(&Node, &A, Q) -> Result<T, CallError>,
 ) -> Result<T, CallError> {
-    node.joined().await;
+    node.joined_or_blocked().await?;
+    serve_while_joining(node, access, request, call).await
+}
+
+/// Like [`serve`], for a call that an operator needs while the broker waits to raise the cluster version. The call must
+/// need no partition, and propose only commands that the brokers of the present version can apply.
+pub async fn serve_while_blocked<A: Authorization, Q: Debug, T: Debug>(
+    node: &Node,
+    access: &Access,
+    request: Q,
+    call: impl AsyncFnOnce(&Node, &A, Q) -> Result<T, CallError>,
+) -> Result<T, CallError> {
+    drop(node.joined_or_blocked().await);
     serve_while_joining(node, access, request, call).await
 }
 

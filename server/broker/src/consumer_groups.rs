@@ -60,7 +60,7 @@ use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::coordinator::{
     ConsumerGroup, CoordinatorCommand, CoordinatorState, GroupChange, GroupError, GroupOutcome,
 };
-use tidelog_raft::metadata::{ClusterVersion, MetadataState};
+use tidelog_raft::metadata::MetadataState;
 use tidelog_raft::{ClusterClock, CoordinateError, Coordinator, Group};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
@@ -275,11 +275,6 @@ impl Groups {
 
     fn has_member(&self, group_id: &GroupId, member_id: &MemberId) -> bool {
         self.coordinator.look(|groups| groups.group(group_id).is_some_and(|group| group.member(member_id).is_some()))
-    }
-
-    /// Checks whether all brokers understand the commands of cluster version 4.
-    fn has_fourth_version(&self) -> bool {
-        self.metadata.borrow().cluster_version() >= Some(ClusterVersion::FOURTH)
     }
 
     pub async fn change(&self, group_id: &GroupId, change: GroupChange) -> Result<GroupOutcome, CoordinateError> {

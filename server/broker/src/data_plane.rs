@@ -3,15 +3,12 @@
 pub(crate) mod disk_reserve;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use tidelog_proto::api::v1;
-use tidelog_proto::error_code::ErrorCode;
 use tidelog_raft::ClusterClock;
-use tidelog_raft::metadata::ClusterVersion;
 use tokio::sync::{Semaphore, watch};
 
 use self::disk_reserve::DiskReserve;
@@ -93,8 +90,6 @@ pub struct DataPlane {
     pub(crate) coordinators: OnceLock<Box<dyn Coordinators>>,
     /// Set when the data directory is open.
     pub(crate) clock: OnceLock<ClusterClock>,
-    /// The cluster version, or 0 while it is unknown.
-    cluster_version: AtomicU32,
     /// The number of open replicas, whose file descriptors connections must not take.
     replica_count: AtomicU64,
     /// Becomes `true` once all streams must end.
@@ -128,7 +123,6 @@ impl DataPlane {
             write_id_total: Total::default(),
             coordinators: OnceLock::new(),
             clock: OnceLock::new(),
-            cluster_version: AtomicU32::new(0),
             replica_count: AtomicU64::new(0),
             ending: watch::Sender::new(false),
         }
@@ -175,34 +169,6 @@ impl DataPlane {
     /// Returns `Some` while the broker rejects batches because its disk is nearly full.
     pub fn disk_shortage(&self) -> Option<DiskShortage> {
         self.disk_shortage.load().as_deref().copied()
-    }
-
-    pub(crate) fn set_cluster_version(&self, version: Option<ClusterVersion>) {
-        self.cluster_version.store(version.map_or(0, ClusterVersion::get), Ordering::Relaxed);
-    }
-
-    /// Checks whether all brokers can read snappy and zstd, and the groups of Kafka clients.
-    pub fn has_second_version(&self) -> bool {
-        self.cluster_version.load(Ordering::Relaxed) >= ClusterVersion::SECOND.get()
-    }
-
-    /// Checks whether all brokers know transactions.
-    pub fn has_third_version(&self) -> bool {
-        self.cluster_version.load(Ordering::Relaxed) >= ClusterVersion::THIRD.get()
-    }
-
-    /// Checks whether all brokers know the entries of cluster version 4.
-    pub fn has_fourth_version(&self) -> bool {
-        self.cluster_version.load(Ordering::Relaxed) >= ClusterVersion::FOURTH.get()
-    }
-
-    /// Rejects `feature` below cluster version 3.
-    pub fn check_third_version(&self, feature: &str) -> Result<(), v1::Error> {
-        if self.has_third_version() {
-            return Ok(());
-        }
-        let message = format!("{feature} needs cluster version 3; to raise it, run: tidelog cluster upgrade");
-        Err(v1::Error::new(ErrorCode::InvalidRequest, message))
     }
 
     pub(crate) fn set_replica_count(&self, count: usize) {

@@ -1,6 +1,7 @@
 //! Starts a node on its data directory with all background tasks, and stops it.
 
 mod find_cluster;
+pub(crate) mod raise_version;
 pub mod start_error;
 
 use std::sync::Arc;
@@ -91,8 +92,8 @@ impl Node {
         })
     }
 
-    /// Registers the broker with its cluster, without a timeout, and opens its partitions. With `first_admin`, the broker
-    /// creates a cluster that requires logins.
+    /// Registers the broker with its cluster, raises an old cluster version, and opens the partitions, all without a
+    /// timeout. With `first_admin`, the broker creates a cluster that requires logins.
     ///
     /// # Errors
     /// The cluster rejects the broker.
@@ -117,7 +118,8 @@ impl Node {
             spawn(draining, "directory marks", directory_marks::run(Arc::clone(self)));
             self.plane.gate.set_current();
             // The metadata is current now, so it shows which brokers make a majority.
-            clock_skew::start(self).await;
+            let is_lost_time_stored = clock_skew::start(self).await;
+            raise_version::run(self, is_lost_time_stored).await?;
             crate::tier::outages::load(self).await;
             spawn(background, "share defaults", defaults::share(Arc::clone(self)));
             self.registered.send_replace(true);

@@ -36,7 +36,12 @@ pub async fn metadata(
     access: &Access,
     request: v1::MetadataRequest,
 ) -> Result<v1::MetadataResponse, CallError> {
-    node.joined().await;
+    // A client connects by a request without topics. A blocked broker answers it, so that an operator can end the wait.
+    if let Err(refusal) = node.joined_or_blocked().await
+        && (request.all_topics || !request.topics.is_empty())
+    {
+        return Err(refusal.into());
+    }
     access.authenticated()?;
     let count = request.topics.len();
     reply_error::check_limit("topics_max", TOPICS_MAX, count, || format!("request names {count} topics"))?;

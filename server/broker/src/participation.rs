@@ -107,7 +107,6 @@ pub(crate) async fn number(
     participant: LogIdentity,
     joining: Joining,
 ) -> Result<TransactionNumber, v1::Error> {
-    plane.check_third_version("a transaction")?;
     let mut reason = "its coordinator did not answer".to_owned();
     let asked = async {
         loop {

@@ -58,13 +58,6 @@ pub trait OtherBrokers: fmt::Debug + Send + Sync {
         request: v1::SeekQueueRequest,
     ) -> Reply<'a, v1::SeekQueueResponse>;
 
-    fn describe_configs<'a>(
-        &self,
-        peers: &'a Peers,
-        broker: BrokerId,
-        request: v1::DescribeConfigsRequest,
-    ) -> Answer<'a, v1::DescribeConfigsResponse>;
-
     fn restore_from_tier<'a>(
         &self,
         peers: &'a Peers,

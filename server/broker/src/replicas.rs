@@ -8,7 +8,6 @@
 //! - `routing`: keeps the partition table current
 //! - `rebuild`: rebuilds damaged replicas from healthy ones
 //! - `metadata_voters`: the voters of the metadata group, and moves of partitions
-//! - `missing_replicas`: topics that get more replicas as brokers join
 //! - `preferred_leaders`: moves leadership to the preferred leaders
 //! - `maintenance`: checkpoints, and detection of stalled disks
 //! - `clean_up`: retention, compaction, and the limit on the state of idempotent producers
@@ -39,7 +38,6 @@ pub mod followers;
 pub mod health;
 pub mod maintenance;
 pub(crate) mod metadata_voters;
-mod missing_replicas;
 pub(crate) mod node;
 mod old_replicas;
 pub(crate) mod open_partition;

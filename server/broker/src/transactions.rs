@@ -84,10 +84,9 @@ impl fmt::Debug for TransactionService {
 /// Returns the coordinator of a transactional id. The caller must have authorized the request.
 ///
 /// # Errors
-/// Another broker coordinates the id, or none does now, or the cluster version is too low.
+/// Another broker coordinates the id, or none does now.
 pub async fn coordinator(node: &Node, id: &TransactionalId) -> Result<Arc<Transactions>, v1::Error> {
     node.joined().await;
-    node.plane.check_third_version("a transaction")?;
     node.coordinating(&id.as_group(), Arc::clone)
 }
 

@@ -131,18 +131,6 @@ impl OtherBrokers for Forwarder {
         })
     }
 
-    fn describe_configs<'a>(
-        &self,
-        peers: &'a Peers,
-        broker: BrokerId,
-        request: v1::DescribeConfigsRequest,
-    ) -> Answer<'a, v1::DescribeConfigsResponse> {
-        Box::pin(async move {
-            let mut client = AdminClient::new(peers.channel(broker).await.map_err(reason)?);
-            Ok(client.describe_configs(request).await.map_err(reason)?.into_inner())
-        })
-    }
-
     fn restore_from_tier<'a>(
         &self,
         peers: &'a Peers,

@@ -7,9 +7,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidelog_broker::access::quota::Usage;
-use tidelog_broker::replicas::Node;
 use tidelog_proto::error_code::ErrorCode;
-use tidelog_raft::metadata::ClusterVersion;
 
 use super::call::Call;
 use super::codec::api_versions::{FinalizedFeatureKey, SupportedFeatureKey};
@@ -126,47 +124,37 @@ apis! {
     alter_client_quotas: Essential, => "`alter-configs` on `cluster`; `alter` on `security` for a user that does not exist";
 }
 
-/// The features that brokers announce with their levels, ordered by the cluster version that has added them.
-const FEATURES: [(&str, i16, ClusterVersion); 4] = [
-    ("group.version", 1, ClusterVersion::THIRD),
-    ("metadata.version", metadata::KAFKA_RELEASE.1, ClusterVersion::THIRD),
-    ("transaction.version", 2, ClusterVersion::THIRD),
-    ("share.version", 1, ClusterVersion::FOURTH),
+/// The features that brokers announce with their levels.
+const FEATURES: [(&str, i16); 4] = [
+    ("group.version", 1),
+    ("metadata.version", metadata::KAFKA_RELEASE.1),
+    ("transaction.version", 2),
+    ("share.version", 1),
 ];
 
-/// Returns the cluster version from which an API is listed, because every broker then serves it.
-fn first_cluster_version(key: i16) -> Option<ClusterVersion> {
-    match key {
-        codec::join_group::Request::KEY => Some(ClusterVersion::SECOND),
-        codec::consumer_group_heartbeat::Request::KEY | codec::end_txn::Request::KEY => Some(ClusterVersion::THIRD),
-        codec::share_group_heartbeat::Request::KEY
-        | codec::share_group_describe::Request::KEY
-        | codec::share_fetch::Request::KEY
-        | codec::share_acknowledge::Request::KEY
-        | codec::describe_share_group_offsets::Request::KEY
-        | codec::alter_share_group_offsets::Request::KEY
-        | codec::delete_share_group_offsets::Request::KEY => Some(ClusterVersion::FOURTH),
-        _ => None,
-    }
-}
+/// Clients keep the features with the highest epoch, so it must grow when [`FEATURES`] changes.
+const FEATURES_EPOCH: i64 = 4;
 
 /// Answers `ApiVersions`. An unknown version gets the list in version 0, so that the client can choose another.
-pub(crate) fn versions(node: &Node, header: &Header, rest: Bytes) -> Result<Writer, Closing> {
+pub(crate) fn versions(header: &Header, rest: Bytes) -> Result<Writer, Closing> {
     let (mut header, mut error_code) = (header.clone(), 0);
     match header.request::<api_versions::Request>(rest) {
         Err(Closing::Unsupported { .. }) => (header.version, error_code) = (0, code(ErrorCode::UnsupportedVersion)),
         decoded => drop(decoded?),
     }
-    let version = node.metadata.state().borrow().cluster_version();
-    let served = APIS.iter().filter(|api| first_cluster_version(api.key) <= version);
-    let listed = served.map(|api| api_versions::ApiVersion {
+    let listed = APIS.iter().map(|api| api_versions::ApiVersion {
         api_key: api.key,
         // As in Kafka 4: older versions of librdkafka compress only if Produce seems to start at version 0.
         min_version: if api.usage == Usage::Produce { 0 } else { *api.versions.start() },
         max_version: *api.versions.end(),
     });
-    let mut response = api_versions::Response { error_code, api_keys: listed.collect(), ..Default::default() };
-    for (name, level, since) in FEATURES.into_iter().filter(|(.., since)| version >= Some(*since)) {
+    let mut response = api_versions::Response {
+        error_code,
+        api_keys: listed.collect(),
+        finalized_features_epoch: FEATURES_EPOCH,
+        ..Default::default()
+    };
+    for (name, level) in FEATURES {
         let (supported, finalized) = (&mut response.supported_features, &mut response.finalized_features);
         supported.push(SupportedFeatureKey { name: name.to_owned(), min_version: level, max_version: level });
         finalized.push(FinalizedFeatureKey {
@@ -174,8 +162,6 @@ pub(crate) fn versions(node: &Node, header: &Header, rest: Bytes) -> Result<Writ
             min_version_level: level,
             max_version_level: level,
         });
-        // Clients keep the features with the highest epoch.
-        response.finalized_features_epoch = since.get().into();
     }
     Ok(header.response::<api_versions::Request>(&response))
 }

@@ -164,7 +164,7 @@ impl Client {
                 self.producing.note_client(&request);
             }
             self.read(input);
-            return self.write(Some(apis::versions(&self.node, &header, rest)?)).await;
+            return self.write(Some(apis::versions(&header, rest)?)).await;
         }
         if Sasl::serves(&header) {
             let (response, outcome) = self.sasl.serve(&self.node, &self.caller.origin, &header, rest).await?;

@@ -10,7 +10,7 @@ use tidelog_proto::api::Assignor;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{InstanceId, MemberId};
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_raft::metadata::{ClusterVersion, Rack};
+use tidelog_raft::metadata::Rack;
 use tokio::time::Instant;
 
 use super::call::{Call, partition_id, signed};
@@ -63,10 +63,6 @@ pub(crate) async fn heartbeat(call: &Call, mut request: Request) -> Response {
 
 async fn served(call: &Call, request: Request) -> Result<Option<Alive>, Failure> {
     let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
-    if call.node.metadata.state().borrow().cluster_version() < Some(ClusterVersion::THIRD) {
-        let message = "group.protocol=consumer needs cluster version 3; run \"tidelog cluster upgrade\"";
-        return Err(Failure::new(ErrorCode::UnsupportedVersion, message));
-    }
     call.node.check_usable(&groups, &group_id)?;
     groups.heartbeat(&group_id, &call.access, parsed(call, request)?).await.map_err(|error| {
         let message = Some(error.to_string());

@@ -65,8 +65,7 @@ fn coordinated(call: &Call, key_type: i8, key: &str) -> Result<GroupId, Failure>
             // Clients give up at once after these errors. For the first, Java's client would not show the message.
             let code =
                 if call.version < 3 { TRANSACTIONAL_ID_AUTHORIZATION_FAILED } else { code(ErrorCode::InvalidRequest) };
-            let id = call.node.plane.check_third_version("a transaction").and_then(|()| transactional_id(key));
-            let id = id.map_err(|error| Failure { code, message: Some(error.message) })?;
+            let id = transactional_id(key).map_err(|error| Failure { code, message: Some(error.message) })?;
             Ok(call.access.transaction::<DescribeTransaction>(id)?.as_group())
         }
         _ => Err(Failure::new(ErrorCode::InvalidRequest, "only groups and transactional ids have a coordinator")),
@@ -140,9 +139,6 @@ pub(crate) async fn join(call: &Call, mut request: join_group::Request) -> join_
 
 async fn joined(call: &Call, request: join_group::Request, is_new: bool) -> Result<Joined, Failure> {
     let (groups, group_id) = coordinator::<ReadGroup>(call, &request.group_id).await?;
-    if !call.node.plane.has_second_version() {
-        return Err(Failure::new(ErrorCode::UnsupportedVersion, ""));
-    }
     call.node.check_usable(&groups, &group_id)?;
     let session_timeout_ms =
         u32::try_from(request.session_timeout_ms).ok().filter(|ms| SESSION_TIMEOUTS_MS.contains(ms));

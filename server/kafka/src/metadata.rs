@@ -20,7 +20,7 @@ use super::failure::{Failure, code};
 use super::operations::authorized;
 
 /// The release of Kafka that brokers pass for, by its name and by its level of the feature `metadata.version`. Tools infer
-/// from it which calls they may offer. It is the first one with the other features of cluster version 3.
+/// from it which calls they may offer. It is the first one with `group.version` 1 and `transaction.version` 2.
 pub(crate) const KAFKA_RELEASE: (&str, i16) = ("4.0-IV3", 25);
 
 pub(crate) async fn metadata(call: &Call, request: metadata::Request) -> metadata::Response {

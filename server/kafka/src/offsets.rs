@@ -106,7 +106,7 @@ async fn store(
         (groups, group_id, author)
     };
     let offsets = groups.without_deleted(&group_id, &by, offsets);
-    let change = groups.commit_of_kafka(by, offsets);
+    let change = GroupChange::CommitLatest { by, offsets, keeps_higher: false };
     let outcome = groups.change(&group_id, change).await.map_err(|error| match error {
         CoordinateError::Refused(GroupError::HasMembers { .. } | GroupError::UnknownGroup { .. }) => {
             Refusal::UnknownMember.into()

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use prost::Message as _;
 use tidelog_proto::api::v1;
-use tidelog_raft::metadata::ClusterVersion;
 use tokio::time::sleep;
 
 use crate::image::{Image, ImageError, PART_BYTES_MAX, Part, Parts};
@@ -26,7 +25,7 @@ pub(crate) async fn keep(run: &Run) {
     loop {
         sleep(ROUND_INTERVAL).await;
         let reported_at = run.progress.survey.lock().reported_at;
-        if reported_at == stored_at || run.changes.state().cluster_version() < Some(ClusterVersion::FIFTH) {
+        if reported_at == stored_at {
             continue;
         }
         match store(run, &mut image).await {

@@ -274,8 +274,7 @@ async fn metrics(
 ) -> Result<Response, Response> {
     let plane = &observed.plane;
     if !plane.config.metrics_open {
-        let visitor =
-            Visitor::of(plane, &observed.node, &headers, &origin, METRICS).map_err(|error| refusal(&error))?;
+        let visitor = Visitor::of(plane, &headers, &origin, METRICS).map_err(|error| refusal(&error))?;
         visitor.access.permit::<DescribeCluster>(()).map_err(|denied| refusal(&denied.into()))?;
     }
     let open_metrics = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -318,7 +317,7 @@ async fn console(head: Parts, body: Body, origin: &Origin, observed: &Observed, 
     let visitor = if is_about_login || (!is_form && PUBLIC_FILES.contains(&path)) {
         None
     } else {
-        match Visitor::of(&observed.plane, &observed.node, headers, origin, "(console)") {
+        match Visitor::of(&observed.plane, headers, origin, "(console)") {
             Ok(visitor) => Some(visitor),
             Err(error) if error.retriable || headers.contains_key(header::AUTHORIZATION) && !is_basic(headers) => {
                 return refusal(&error);

@@ -15,7 +15,6 @@ use tidelog_broker::security::login;
 use tidelog_port::http_api::bearer_token;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::{AccessMode, Operation, Resource, Secret};
-use tidelog_raft::metadata::ClusterVersion;
 use tokio::time::timeout;
 
 /// The cookie of pages over HTTPS. Its prefix makes browsers refuse it from other hosts and over plain HTTP.
@@ -49,7 +48,6 @@ impl Visitor {
     /// Identifies the caller of a request.
     pub(super) fn of(
         plane: &DataPlane,
-        node: &Weak<Node>,
         headers: &HeaderMap,
         origin: &Origin,
         call: &'static str,
@@ -69,9 +67,8 @@ impl Visitor {
             },
             (None, None) => anonymous()?,
         };
-        // A broker of an earlier release, or with another secret, would refuse a forwarded token.
-        let version = node.upgrade().and_then(|node| node.metadata.state().borrow().cluster_version());
-        let is_shared = version >= Some(ClusterVersion::THIRD) && gate.settings().1.brokers_authenticate;
+        // A broker with another secret would refuse a forwarded token.
+        let is_shared = gate.settings().1.brokers_authenticate;
         let forwarded = |token| match gate.secret.get().filter(|_| is_shared) {
             Some(secret) => secret.forwarded(token, origin.address),
             None => Secret::new(token),

@@ -103,20 +103,6 @@ impl Cluster {
         ended(&mut self.protocol.stopping.subscribe()).await;
     }
 
-    pub(crate) fn check_version(&self, feature: &str) -> Result<()> {
-        self.node().plane.check_third_version(feature).map_err(|error| Failure { status: 409, ..error.into() })
-    }
-
-    pub(crate) fn check_fourth_version(&self, feature: &str) -> Result<()> {
-        ensure!(
-            self.node().plane.has_fourth_version(),
-            409,
-            InvalidRequest,
-            "{feature} needs cluster version 4; to raise it, run: tidelog cluster upgrade"
-        );
-        Ok(())
-    }
-
     /// Returns a topic, once the client knows all its partitions.
     pub(crate) async fn topic(&self, permit: &Permit<impl Permission<Target = NamedTopic>>) -> Result<Arc<Topic>> {
         self.find_topic(&permit.target().name).await

@@ -27,7 +27,7 @@ pub(crate) struct Cursor {
     topic: u64,
     /// The next offset to read in each partition.
     pub(crate) offsets: Vec<u64>,
-    /// When the reader of a compacted topic has started, until it first reaches the end. Needs cluster version 4.
+    /// When the reader of a compacted topic has started, until it first reaches the end.
     pub(crate) started_ms: Option<i64>,
     /// Encoded once for all streams that are at this position.
     text: OnceLock<String>,

@@ -1,19 +1,14 @@
 //! A cluster with its users, and the native calls that the tests need.
 
-use std::path::Path;
-use std::sync::Arc;
-
 use serde_json::Value as Json;
 use tempfile::TempDir;
 use tidelog_broker::access::Access;
 use tidelog_broker::cluster::create_topics::create_topics;
 use tidelog_broker::queues::calls::definition::put_queue;
-use tidelog_log::environment::RealEnvironment;
 use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
-use tidelog_proto::ids::{BrokerId, Offset};
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
-use tidelog_raft::{Host, HostConfig};
+use tidelog_proto::ids::Offset;
+use tidelog_raft::metadata::MetadataState;
 use tidelog_server::{Broker, TestCluster};
 use tidelog_testkit::memory_dir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -46,13 +41,6 @@ impl Cluster {
     pub(super) async fn start_in(dir: TempDir, count: u32, configs: &[(&str, &str)]) -> Self {
         let brokers = start_cluster_in(dir.path(), count, configs).await;
         Self { brokers, admin: String::new(), ana: String::new(), _dir: dir }
-    }
-
-    /// Starts one broker of a cluster that is not upgraded yet.
-    pub(super) async fn of_version(cluster_version: ClusterVersion) -> Self {
-        let dir = memory_dir();
-        format_cluster(dir.path(), cluster_version).await;
-        Self::start_in(dir, 1, &[]).await
     }
 
     /// Starts a cluster with a secret and logins, in which `ana` may use all topics and queues.
@@ -176,16 +164,4 @@ pub(super) fn signed<T>(token: &str, request: T) -> tonic::Request<T> {
 
 fn key_text(record: &v1::Record) -> String {
     String::from_utf8_lossy(record.key.as_deref().unwrap_or_default()).into_owned()
-}
-
-/// Prepares the data directory of broker 1 below `dir`, as an earlier release would leave it.
-pub(crate) async fn format_cluster(dir: &Path, cluster_version: ClusterVersion) {
-    let environment = Arc::new(RealEnvironment::new());
-    let host = Host::open(environment, &dir.join("broker-1"), BrokerId::new(1), HostConfig::default()).unwrap();
-    let metadata = host.open_metadata().await.unwrap();
-    let cluster_id = host.me().identity.cluster_id;
-    metadata.propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version }).await.unwrap();
-    metadata.close().await.unwrap();
-    drop(metadata);
-    tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
 }

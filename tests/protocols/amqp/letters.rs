@@ -3,7 +3,6 @@
 use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::properties::{Properties, Property};
 use tidelog_amqp::wire::table::Value;
-use tidelog_raft::metadata::ClusterVersion;
 use tidelog_raft::metadata::security::{SecurityCommand, UserChange};
 
 use super::client::*;
@@ -17,6 +16,14 @@ const TO_DEFAULT: Argument = ("x-dead-letter-exchange", Value::of_text(""));
 const AT_LEAST_ONCE: Argument = ("x-dead-letter-strategy", Value::of_text("at-least-once"));
 const SHORT_TTL: Argument = ("x-message-ttl", Value(b'b', &[1]));
 const EXPIRES: Argument = ("x-expires", Value(b's', &2000_i16.to_be_bytes()));
+
+/// Returns a client that may not give a successor of the queue `q` another native name, and so needs the usual one.
+async fn without_spare_names() -> (Cluster, Client) {
+    let cluster = Cluster::secured(1).await;
+    cluster.brokers.allow("all topic:*, all group:*, deny alter group:q_alt-*").await;
+    let client = cluster.as_ana().await;
+    (cluster, client)
+}
 
 /// Ends the consumer of a queue.
 fn cancel(queue: &str) -> Method {
@@ -292,8 +299,7 @@ async fn a_commit_returns_the_mandatory_messages_whose_queues_have_ended() {
 /// The name of an expired queue was blocked for the time to live of its messages.
 #[tokio::test]
 async fn a_declaration_revives_an_expired_queue_that_waits_for_its_messages() {
-    let cluster = Cluster::of_version(ClusterVersion::THIRD).await;
-    let mut client = cluster.client(1).await;
+    let (cluster, mut client) = without_spare_names().await;
     let mut last_routed = tokio::time::Instant::now();
     let declare = queue("q", "", &[TO_FANOUT, EXPIRES, ("x-message-ttl", EXPIRES.1)]);
     client.run(&[queue("dead", "", &[]), bind("dead", "amq.fanout", ""), declare.clone()]).await;
@@ -368,8 +374,7 @@ async fn an_expired_queue_that_takes_no_messages_is_missing_for_a_passive_declar
 /// Letters for a mistyped exchange blocked the name of their queue without end.
 #[tokio::test]
 async fn a_successor_inherits_the_letters_for_a_missing_exchange() {
-    let cluster = Cluster::of_version(ClusterVersion::THIRD).await;
-    let mut client = cluster.client(1).await;
+    let (_cluster, mut client) = without_spare_names().await;
     client.run(&[queue("q", "", &[("x-dead-letter-exchange", Value::of_text("typo")), AT_LEAST_ONCE])]).await;
     client.publish("", "q", "letter").await;
     client.run(&[consume("q", "")]).await;

@@ -8,7 +8,6 @@ use tidelog_proto::api::v1;
 use tidelog_proto::api::v1::admin_client::AdminClient;
 use tidelog_proto::api::v1::broker_client::BrokerClient;
 use tidelog_proto::api::v1::queues_client::QueuesClient;
-use tidelog_raft::metadata::ClusterVersion;
 use tidelog_testkit::memory_dir;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
@@ -81,14 +80,6 @@ async fn a_queue_holds_its_messages_also_on_the_topic_that_a_native_deletion_has
         assert_eq!(client.drain("q").await, [body]);
         queues.delete_queue(v1::DeleteQueueRequest { name: "q".into() }).await.unwrap();
     }
-}
-
-#[tokio::test]
-async fn cluster_version_2_is_refused_until_the_upgrade() {
-    let cluster = Cluster::of_version(ClusterVersion::SECOND).await;
-    assert_eq!((Client::log_in(cluster.broker(1), "").await.err(), cluster.state().topic_count()), (Some(540), 0));
-    AdminClient::new(cluster.channel(1).await).upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap();
-    cluster.client(1).await.run(&[queue("q", "", &[])]).await;
 }
 
 #[tokio::test]

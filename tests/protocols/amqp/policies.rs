@@ -4,8 +4,6 @@ mod routes;
 
 use serde_json::{Value as Json, json};
 use tidelog_amqp::wire::method::Method;
-use tidelog_amqp::wire::table::Value;
-use tidelog_raft::metadata::ClusterVersion;
 
 use super::client::*;
 use super::cluster::Cluster;
@@ -145,19 +143,6 @@ async fn a_full_queue_can_make_dead_letters_of_what_it_refuses() {
         assert!(matches!(client.answer().await, Ok(Method::Nack { .. })));
         assert_eq!(dead.next().await.body, name);
     }
-}
-
-#[tokio::test]
-async fn what_older_brokers_would_ignore_needs_the_upgrade() {
-    let cluster = Cluster::of_version(ClusterVersion::THIRD).await;
-    let body = json!({ "pattern": "", "definition": { "expires": 1 } }).to_string().into();
-    let call = Method::Manage { method: "PUT".into(), target: format!("/api/{POLICY}").into(), body };
-    let mut client = Client::tuned(cluster.broker(1), "").await.unwrap();
-    client.write(&framed(0, &call)).await;
-    let Ok(Method::ManageOk { status: 400, body }) = client.answer().await else { panic!("no refusal") };
-    assert!(String::from_utf8_lossy(&body).contains("tidelog cluster upgrade"));
-    let declare = queue("q", "", &[("x-overflow", Value::of_text("reject-publish-dlx"))]);
-    assert_eq!(cluster.client(1).await.call(declare).await, Err(406));
 }
 
 #[tokio::test]

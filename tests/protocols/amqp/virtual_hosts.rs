@@ -2,9 +2,6 @@
 
 use tidelog_amqp::wire::method::Method;
 use tidelog_amqp::wire::table::Value;
-use tidelog_proto::api::v1;
-use tidelog_proto::api::v1::admin_client::AdminClient;
-use tidelog_raft::metadata::ClusterVersion;
 use tidelog_testkit::memory_dir;
 
 use super::client::*;
@@ -36,17 +33,6 @@ async fn names_that_look_alike_stay_in_their_virtual_hosts() {
         assert_eq!(client.drain(name).await, [host; 2]);
         client.run(&[delete(name)]).await;
     }
-}
-
-#[tokio::test]
-async fn a_second_native_name_needs_the_upgrade() {
-    let cluster = Cluster::of_version(ClusterVersion::THIRD).await;
-    open(&cluster, "", "shop").await.unwrap().run(&[queue("q", "", &[])]).await;
-    let mut client = cluster.client(1).await;
-    assert_eq!(client.call(queue("shop.q", "", &[])).await, Err(406));
-    AdminClient::new(cluster.channel(1).await).upgrade_cluster(v1::UpgradeClusterRequest {}).await.unwrap();
-    client.run(&[queue("shop.q", "", &[])]).await;
-    assert_eq!(cluster.state().queues().len(), 2);
 }
 
 /// The prefix `shop.` also opened `shop.eu`, `/` and any mistyped virtual host.

@@ -5,15 +5,13 @@ use std::path::Path;
 
 use bytes::Bytes;
 use tempfile::TempDir;
-use tidelog_client::{BrokerId, NewTopic, Position};
-use tidelog_raft::metadata::ClusterVersion;
+use tidelog_client::{BrokerId, NewTopic};
 use tidelog_raft::tier::Manifest;
 use tidelog_server::Broker;
 use tidelog_testkit::memory_dir;
 
 use super::cluster::{CONFIGS, Cluster, files, local_start, tiered};
-use super::readers::{by_grpc, by_kafka, kafka_offset};
-use crate::amqp::cluster::format_cluster;
+use super::readers::{by_kafka, kafka_offset};
 use crate::kafka::client::start;
 use crate::users::until;
 
@@ -52,29 +50,6 @@ async fn a_broker_without_a_store_gets_no_tiered_replica() {
         assert!(error.to_string().contains("broker 2 has no object store"), "{error}");
     }
     second.stop().await.unwrap();
-}
-
-#[tokio::test]
-async fn nothing_is_uploaded_before_the_upgrade_or_because_of_it() {
-    let dir = memory_dir();
-    format_cluster(dir.path(), ClusterVersion::THIRD).await;
-    let cluster = Cluster::start_in(dir, 1, &[("topic.segment_bytes", "4096")]).await;
-    let admin = cluster.native.admin();
-    admin.create_topic(NewTopic::new("t").partitions(1)).await.unwrap();
-    cluster.write(0..8).await;
-    for error in [admin.create_topic(tiered("u")).await.unwrap_err(), cluster.start_tiering().await.unwrap_err()] {
-        assert!(error.to_string().contains("requires cluster version 4"), "{error}");
-    }
-    assert!(!cluster.store.exists());
-
-    admin.upgrade_cluster().await.unwrap();
-    cluster.wait_for_stores(1).await;
-    assert_eq!(cluster.state().tier().topics().count(), 0);
-    assert_eq!(files(&cluster.store), [cluster.store.join("store")]);
-
-    cluster.start_tiering().await.unwrap();
-    cluster.wait_until_cold().await;
-    assert_eq!(by_grpc(&cluster.native, Position::Start).await, Vec::from_iter(0..8));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

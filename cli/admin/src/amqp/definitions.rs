@@ -158,7 +158,6 @@ pub async fn native_state(client: &Client, is_restored: bool) -> Result<NativeSt
         resting_queues: BTreeSet::new(),
         skips_unbound: false,
         replaces_incomplete: false,
-        cluster_version: admin.describe_cluster().await?.cluster_version,
         compacted_topics: compacted.map(|topic| topic.name.to_string()).collect(),
         topics,
         queues,

@@ -66,9 +66,6 @@ impl Channel {
         let priority = priority.and_then(|priority| i32::try_from(priority).ok());
         let priority =
             priority.ok_or_else(|| fault!(PreconditionFailed, "x-priority must be an integer of 32 bits"))?;
-        if priority != 0 {
-            self.hub.cluster.check_upgraded("x-priority")?;
-        }
         ensure!(
             arguments.entries().get("x-stream-offset").is_none(),
             PreconditionFailed,

@@ -215,7 +215,7 @@ impl Channel {
                 {
                     wanted.native_name.clone_from(&queue.native_name);
                     wanted.creates_topic = false;
-                    self.complete_new(wanted, &options)?;
+                    self.complete_new(wanted)?;
                     let permit = self.may_create(access, wanted, &options)?;
                     hub.declarations.remove_predecessor(&permit, queue.id).await?;
                 }
@@ -245,7 +245,7 @@ impl Channel {
                     ensure!(!(is_native && wanted.exclusive), ResourceLocked, "{wanted} is not exclusive");
                     wanted.creates_topic = !wanted.exclusive && !is_native && !hub.cluster.has_topic(&native);
                     wanted.is_adopted = is_native && !wanted.auto_delete && options == Options::default();
-                    self.complete_new(wanted, &options)?;
+                    self.complete_new(wanted)?;
                     let permit = self
                         .may_create(access, wanted, &options)
                         .map_err(|fault| self.with_leftover(access, wanted, fault))?;
@@ -260,11 +260,8 @@ impl Channel {
         }
     }
 
-    /// Gives a new queue its type, and checks that all brokers will understand its arguments.
-    fn complete_new(&self, wanted: &mut Entry, options: &Options) -> Result<()> {
-        if let Some(feature) = options.new_feature(wanted.exclusive) {
-            self.hub.cluster.check_upgraded(feature)?;
-        }
+    /// Gives a new queue its type, and checks it.
+    fn complete_new(&self, wanted: &mut Entry) -> Result<()> {
         self.hub.log.topology().choose_type(wanted);
         wanted.check_new()
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use serde_json::{Value as Json, json};
-use tidelog_raft::metadata::{ClusterVersion, MetadataLimit};
+use tidelog_raft::metadata::MetadataLimit;
 
 use super::fields::{Fields, missing};
 use super::file::File;
@@ -35,7 +35,6 @@ const BODY_BYTES_MAX: usize = Request::FRAME_MAX - 1024;
 /// What a cluster has beside its AMQP topology.
 #[derive(Debug, Default)]
 pub struct NativeState {
-    pub cluster_version: u32,
     pub topics: BTreeSet<String>,
     pub compacted_topics: BTreeSet<String>,
     pub queues: BTreeSet<String>,
@@ -188,7 +187,6 @@ impl Planner<'_> {
             self.plan.unchanged += 1;
             return Ok(());
         }
-        self.check_upgraded("creating a virtual host")?;
         self.add(host.named_id(), &host, Request::put(&host))
     }
 
@@ -199,7 +197,7 @@ impl Planner<'_> {
         } else if exchange.name.starts_with("amq.rabbitmq.") {
             self.note(format!("{exchange} belongs to RabbitMQ, and is left out"));
         } else {
-            self.check_new(&exchange)?;
+            Self::check_new(&exchange)?;
             self.add(new_id(), &exchange, Request::put(&exchange))?;
         }
         Ok(())
@@ -225,11 +223,8 @@ impl Planner<'_> {
             return Ok(());
         }
 
-        self.check_new(&queue)?;
+        Self::check_new(&queue)?;
         let options = Options::of(&queue)?;
-        if let Some(feature) = options.new_feature(queue.exclusive) {
-            self.check_upgraded(feature)?;
-        }
         self.choose_storage(&mut queue, &options)?;
         self.topology.choose_type(&mut queue);
 
@@ -250,7 +245,6 @@ impl Planner<'_> {
             ));
             return Ok(false);
         }
-        self.check_upgraded("a policy")?;
         self.last_steps.push(self.step(Kind::Queue, count, Request::entrust(&queue)));
         let (mark, governed) = Kind::Governed.on(queue.id);
         self.assume(mark, governed.as_ref());
@@ -281,9 +275,6 @@ impl Planner<'_> {
         queues.retain(|name| !self.native.queues.contains(name) && !self.new_queues.contains(name));
         let limit = MetadataLimit::Queues;
         let count = self.native.queues.len() + self.new_queues.len() + queues.len();
-        if count as u64 > limit.allowed_in(ClusterVersion::THIRD) {
-            self.check_upgraded(&format!("a total of {count} queues"))?;
-        }
         ensure!(
             limit.check(count).is_ok(),
             PreconditionFailed,
@@ -319,12 +310,9 @@ impl Planner<'_> {
         Ok(is_complete)
     }
 
-    fn check_new(&self, entry: &Entry) -> Result<()> {
+    fn check_new(entry: &Entry) -> Result<()> {
         ensure!(!entry.name.is_empty(), PreconditionFailed, "the name is empty");
         ensure!(!entry.name.starts_with("amq."), PreconditionFailed, "{entry} has the reserved prefix 'amq.'");
-        if self.topology.holder(entry.kind(), entry.native().as_str()).is_some() {
-            self.check_upgraded(&format!("the native name of {entry} is taken, so it"))?;
-        }
         entry.check_new()
     }
 
@@ -426,7 +414,6 @@ impl Planner<'_> {
     fn add_policy(&mut self, wanted: Entry) -> Result<Entry> {
         ensure!(!wanted.name.is_empty(), PreconditionFailed, "the name is empty");
         ensure!(self.policies.insert(wanted.named_id()), PreconditionFailed, "the file has {wanted} twice");
-        self.check_upgraded("a policy")?;
         let policy = self.supported_part(wanted)?;
         let id = policy.named_id();
         let current = self.topology.get(id).cloned();
@@ -451,7 +438,7 @@ impl Planner<'_> {
     fn supported_part(&mut self, wanted: Entry) -> Result<Entry> {
         wanted.check_size()?;
         let mut policy = Entry { arguments: Vec::new(), ..wanted.clone() };
-        Policy::of(&policy)?.check_version(self.native.cluster_version)?;
+        Policy::of(&policy)?;
         let mut settings: Vec<_> = wanted.table().collect();
         // The range of the length depends on the overflow.
         settings.sort_by_key(|(key, _)| *key != b"overflow");
@@ -530,12 +517,6 @@ impl Planner<'_> {
         ensure!((1..=255).contains(&name.len()), PreconditionFailed, "the name of a virtual host needs 1 to 255 bytes");
         let first = self.spellings.entry(names::host(name).to_owned()).or_insert_with(|| name.to_owned());
         ensure!(first == name, PreconditionFailed, "'{first}' and '{name}' would be the same virtual host; rename one");
-        Ok(())
-    }
-
-    fn check_upgraded(&self, feature: &str) -> Result<()> {
-        let is_upgraded = self.native.cluster_version >= ClusterVersion::FOURTH.get();
-        ensure!(is_upgraded, PreconditionFailed, "{feature} needs cluster version 4; run: tidelog cluster upgrade");
         Ok(())
     }
 

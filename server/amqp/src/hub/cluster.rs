@@ -19,13 +19,13 @@ use tidelog_proto::batch::TOPIC_BATCH_BYTES_MAX;
 use tidelog_proto::ids::{BrokerId, PartitionId, TopicId, TopicName};
 use tidelog_proto::security::AccessMode;
 use tidelog_raft::metadata::security::Security;
-use tidelog_raft::metadata::{ClusterVersion, MetadataState, MirrorError, Queue, TopicSettings};
+use tidelog_raft::metadata::{MetadataState, MirrorError, Queue, TopicSettings};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::errors::{PATIENCE, unavailable};
 use crate::topology::names;
-use crate::wire::fault::{Result, ensure, fault};
+use crate::wire::fault::{Result, fault};
 
 /// The buffer never fills, so that a queue without a leader stops no other. Connections limit what they publish.
 pub(super) const PRODUCER: ProducerSettings = ProducerSettings {
@@ -105,21 +105,6 @@ impl Cluster {
 
     pub(super) fn watch_metadata(&self) -> watch::Receiver<MetadataState> {
         self.metadata.clone()
-    }
-
-    /// Checks whether the cluster has version 4, so that all brokers know policies and the marks that came with them.
-    pub(super) fn is_upgraded(&self) -> bool {
-        self.metadata.borrow().cluster_version() >= Some(ClusterVersion::FOURTH)
-    }
-
-    /// Checks that all brokers of the cluster know a feature.
-    pub(crate) fn check_upgraded(&self, feature: &str) -> Result<()> {
-        ensure!(
-            self.is_upgraded(),
-            PreconditionFailed,
-            "{feature} needs cluster version 4; run: tidelog cluster upgrade"
-        );
-        Ok(())
     }
 
     /// Refuses clients while this cluster is a standby, because its promotion replaces what they would declare.

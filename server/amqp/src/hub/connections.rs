@@ -54,7 +54,6 @@ impl ConnectionList {
 
     /// Closes all connections of a virtual host, including those that are not listed yet.
     pub(crate) async fn close_virtual_host(&self, permit: &MayManage, virtual_host: &str) -> Result<()> {
-        self.cluster.check_upgraded("deleting a virtual host")?;
         let reason = "the virtual host is deleted";
         let id = new_id();
         // A broker acts when it reads the mark, so later connections stay. The sweep removes it.
@@ -67,7 +66,7 @@ impl ConnectionList {
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             sleep(INTERVAL).await;
-            if !self.log.has_read_topology() || self.cluster.check_upgraded("listing connections").is_err() {
+            if !self.log.has_read_topology() {
                 continue;
             }
             self.close_marked();

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use tidelog_broker::access::permission::{AlterGroup, CreateTopic, DeleteTopic};
 use tidelog_broker::access::permit::Permit;
 use tidelog_broker::removal::Removal;
-use tidelog_raft::metadata::ClusterVersion;
 
 use super::cluster::Cluster;
 use super::live::LiveEntries;
@@ -106,26 +105,10 @@ impl Declarations {
 
     /// Writes a new exchange or queue, perhaps with a mark. Removes it again if another has taken its name first.
     pub(super) async fn claim(&self, id: Id, entry: Entry, mark: Option<Change>) -> Result<()> {
-        if entry.kind() == Kind::Exchange
-            && self.log.holder(Kind::Exchange, entry.native().as_str()).is_some_and(|it| !it.is_named_like(&entry))
-        {
-            self.check_separation(&entry)?;
-        }
         self.add(id, entry, mark).await?;
         if self.log.topology().has_lost_name(id) {
             self.remove(vec![id]).await?;
         }
-        Ok(())
-    }
-
-    /// Checks that all brokers can tell an entry from another whose usual native name is the same.
-    pub(super) fn check_separation(&self, wanted: &Entry) -> Result<()> {
-        ensure!(
-            self.cluster.metadata().cluster_version() >= Some(ClusterVersion::FOURTH),
-            PreconditionFailed,
-            "another virtual host has the native name of {wanted}; to have both needs cluster version 4; run: tidelog \
-             cluster upgrade"
-        );
         Ok(())
     }
 

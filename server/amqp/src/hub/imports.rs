@@ -50,7 +50,6 @@ impl Imports {
         fingerprint: &str,
         replaced: &[&str],
     ) -> Result<()> {
-        self.cluster.check_upgraded("an import")?;
         self.log.catch_up().await?;
         let import = Kind::Import.named(virtual_host, fingerprint);
         let id = import.named_id();

@@ -21,7 +21,6 @@ use tidelog_link::OwnProducer;
 use tidelog_proto::api::peer;
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::security::AMQP_TOPIC;
-use tidelog_raft::metadata::ClusterVersion;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,7 +31,7 @@ use crate::errors::{PATIENCE, Retries, unavailable};
 use crate::session::rights::on_topic;
 use crate::topology::Topology;
 use crate::topology::entry::{Change, Declared, Entry, Kind, id_of_key, key_of, new_id};
-use crate::wire::fault::{Result, ensure, fault};
+use crate::wire::fault::{Result, fault};
 
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -133,8 +132,6 @@ impl TopologyLog {
 
     /// Creates the topic if it is missing, and waits until this broker has read it once.
     pub(crate) async fn prepare(&self) -> Result<()> {
-        let is_upgraded = self.cluster.metadata().cluster_version() >= Some(ClusterVersion::THIRD);
-        ensure!(is_upgraded, NotImplemented, "AMQP needs cluster version 3; run: tidelog cluster upgrade");
         let retries = Retries::new();
         while let Err(missing) = self.log_topic() {
             let created = timeout(PATIENCE, create_internal(self.cluster.node(), name(), &CONFIGS)).await?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tidelog_raft::metadata::{ClusterVersion, MetadataLimit};
+use tidelog_raft::metadata::MetadataLimit;
 use tokio::time::timeout;
 
 use self::reconciler::PolicyReconciler;
@@ -54,13 +54,11 @@ impl PolicyEditor {
 
     /// Adds or replaces policies of a virtual host in one step, and waits until its queues follow them.
     pub(crate) async fn put_policies(&self, _: &MayManage, virtual_host: &str, entries: Vec<Entry>) -> Result<()> {
-        self.cluster.check_upgraded("a policy")?;
         let Limit { count: count_max, plural } = Kind::Policy.limit();
         let mut count = self.log.topology().count(Kind::Policy);
         let mut policies = self.log.topology().policies.clone();
         for entry in &entries {
             let policy = Policy::of(entry)?;
-            policy.check_version(self.cluster.metadata().cluster_version().map_or(0, ClusterVersion::get))?;
             if policies.replace(entry, Some(Arc::new(policy))).is_none() {
                 count += 1;
                 ensure!(
@@ -82,7 +80,6 @@ impl PolicyEditor {
 
     /// Puts a queue under the policies of its virtual host, although no declaration has created its topic.
     pub(crate) async fn entrust(&self, _: &MayManage, queue: Arc<Declared>) -> Result<()> {
-        self.cluster.check_upgraded("a policy")?;
         if !queue.takes_policies() {
             if queue.own_options.next_exchange.is_none() {
                 self.reconciler.check_letter_topic(&queue, true)?;

@@ -72,7 +72,6 @@ impl Publisher {
         if bytes <= ORDINARY_BODY_BYTES_MAX {
             return Ok(());
         }
-        self.cluster.check_upgraded(&format!("a message above {ORDINARY_BODY_BYTES_MAX} bytes"))?;
 
         let Some(native) = self.storage.native_of(queue) else { return Ok(()) };
         let metadata = self.cluster.metadata();

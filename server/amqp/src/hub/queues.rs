@@ -126,12 +126,11 @@ impl Queues {
 
             number += 1;
             let spare = names::spare(&wanted.virtual_host, &wanted.name, number);
-            if !holder.is_named_like(wanted) {
-                self.declarations.check_separation(wanted)?;
-            } else if access.in_virtual_host(&wanted.virtual_host).may(Operation::Alter, Resource::Group(&spare))
-                && self.declarations.check_separation(wanted).is_ok()
+            let is_predecessor = holder.is_named_like(wanted);
+            if !is_predecessor
+                || access.in_virtual_host(&wanted.virtual_host).may(Operation::Alter, Resource::Group(&spare))
             {
-                wanted.is_successor |= number == 1;
+                wanted.is_successor |= is_predecessor && number == 1;
             } else {
                 let is_vacated = Box::pin(self.deleter.vacate(&holder)).await?;
                 let native = &holder.native;

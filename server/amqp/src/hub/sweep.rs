@@ -160,7 +160,7 @@ impl Sweeper {
             return;
         }
         // On a promoted topic, a new queue would pass for a copied one.
-        if !self.cluster.is_upgraded() || self.cluster.metadata().mirrors().topic(native.topic_id).is_some() {
+        if self.cluster.metadata().mirrors().topic(native.topic_id).is_some() {
             return;
         }
         let configs = changes(&[("amqp_bound", "true")]);

@@ -176,7 +176,6 @@ impl VirtualHosts {
     }
 
     pub(crate) async fn put_virtual_host(&self, _: &MayManage, host: Entry) -> Result<()> {
-        self.cluster.check_upgraded("creating a virtual host")?;
         self.declarations.add(host.named_id(), host, None).await
     }
 

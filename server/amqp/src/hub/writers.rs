@@ -112,10 +112,7 @@ impl FormerWriters {
     /// Checks whether a queue needs the mark `Sealed` now.
     pub(super) fn lacks_seal_mark(&self, queue: &Declared) -> bool {
         let has_route = !queue.exclusive && queue.own_options.next_exchange.is_some();
-        has_route
-            && self.cluster.has_logins()
-            && self.cluster.is_upgraded()
-            && self.log.topology().mark(queue.id, Kind::Sealed).is_none()
+        has_route && self.cluster.has_logins() && self.log.topology().mark(queue.id, Kind::Sealed).is_none()
     }
 
     pub(super) fn seal_mark(&self, queue: &Declared, ends: Vec<u64>) -> Change {
@@ -165,7 +162,7 @@ impl FormerWriters {
         let mut agendas = None;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            if !(self.cluster.has_logins() && self.cluster.is_upgraded() && self.log.leads_topology()) {
+            if !(self.cluster.has_logins() && self.log.leads_topology()) {
                 agendas = None;
                 continue;
             }
@@ -212,7 +209,7 @@ impl FormerWriters {
             let remaining = self.writers(after);
             for writer in self.writers(before) {
                 let after = remaining.contains(&writer).then_some(&**after);
-                if self.cluster.is_upgraded() && after.is_none_or(|after| !writer.has_same_rules(before, after)) {
+                if after.is_none_or(|after| !writer.has_same_rules(before, after)) {
                     self.log.catch_up().await?;
                     for changes in self.lost_topics(&writer, before, after).chunks(WRITTEN_MAX) {
                         self.log.write(changes.to_vec()).await?;

@@ -144,7 +144,6 @@ impl Call<'_> {
     }
 
     pub(super) async fn close_connection(&self, id: &str) -> Result<Reply> {
-        self.hub.cluster.check_upgraded("closing a connection")?;
         let found = id_of_key(id.as_bytes()).and_then(|id| self.hub.log.topology().get(id).cloned());
         let Some(connection) = found.filter(|entry| entry.kind() == Kind::Connection) else {
             return Err(fault!(NotFound, "no connection has the ID '{id}'; see: tidelog amqp connection list"));

@@ -36,7 +36,7 @@ fn options(queue: &Entry, policies: &[Entry]) -> Options {
 }
 
 fn plan(file: &Json) -> Plan {
-    let native = NativeState { cluster_version: 4, groups: ["group".to_owned()].into(), ..NativeState::default() };
+    let native = NativeState { groups: ["group".to_owned()].into(), ..NativeState::default() };
     Plan::of(&File::parse(&file.to_string()).unwrap(), Some("/"), Topology::default(), &native)
 }
 
@@ -122,7 +122,6 @@ fn the_usual_exclusions_match_as_in_rabbitmq() {
         let pattern = Pattern::new(text).unwrap();
         assert!(matched.split(' ').all(|name| pattern.matches(name)), "{text}");
         assert!(!missed.split(' ').any(|name| pattern.matches(name)), "{text}");
-        assert!(pattern.check_version(4).is_err() && pattern.check_version(5).is_ok(), "{text}");
     }
     // A translation would change what these match.
     for text in ["a|b(?<!c)$", "^a*(?!b)", "^(a|ab)(?!c)", "^((?!a).)*", "^((?!$).)*$", "(?i)a(?<!b)$", "^a(?!b)?"] {
@@ -259,7 +258,7 @@ fn only_the_same_file_completes_an_interrupted_import() {
     {
         let mut topology = Topology::default();
         topology.apply(1, Some(key_of(hold.named_id()).as_bytes()), Some(&hold.encode_to_vec()));
-        let native = NativeState { cluster_version: 4, replaces_incomplete, ..NativeState::default() };
+        let native = NativeState { replaces_incomplete, ..NativeState::default() };
         let plan = Plan::of(&file(name), Some(host), topology, &native);
         assert_eq!(plan.obstacles.len(), obstacles, "{plan:?}");
         assert_eq!(plan.findings.iter().any(|it| it.text.contains("stays incomplete")), host != "/", "{plan:?}");
@@ -281,7 +280,7 @@ fn a_replacement_must_give_the_held_queues_a_route() {
         }
         let exchange = json!({ "name": "x", "type": "direct" });
         let file = json!({ "exchanges": [exchange], "queues": [{ "name": "dead" }], "bindings": bindings });
-        let native = NativeState { cluster_version: 4, replaces_incomplete: true, ..NativeState::default() };
+        let native = NativeState { replaces_incomplete: true, ..NativeState::default() };
         let plan = Plan::of(&File::parse(&file.to_string()).unwrap(), Some("/"), topology, &native);
         assert_eq!(plan.obstacles.len(), obstacles, "{plan:?}");
     }
@@ -301,7 +300,7 @@ fn a_deleted_queue_stops_no_replacement() {
         for (offset, (id, entry)) in (1..).zip(&entries[..count]) {
             topology.apply(offset, Some(key_of(*id).as_bytes()), Some(&entry.encode_to_vec()));
         }
-        let native = NativeState { cluster_version: 4, replaces_incomplete: true, ..NativeState::default() };
+        let native = NativeState { replaces_incomplete: true, ..NativeState::default() };
         let file = File::parse(&json!({ "queues": [{ "name": "other" }] }).to_string()).unwrap();
         assert_eq!(Plan::of(&file, Some("/"), topology, &native).obstacles.len(), obstacles);
     }

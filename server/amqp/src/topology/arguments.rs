@@ -2,8 +2,6 @@
 
 use std::ops::RangeInclusive;
 
-use tidelog_raft::metadata::QueueConfigs;
-
 use super::entry::{Entry, Kind};
 use crate::message::TTL_MS_MAX;
 use crate::message::json::json;
@@ -129,21 +127,6 @@ impl Options {
     pub(crate) fn is_exceeded_by(&self, messages: u64, bytes: u64) -> bool {
         self.length_max.is_some_and(|max| messages > max.unsigned_abs())
             || self.length_bytes_max.is_some_and(|max| bytes > max.unsigned_abs())
-    }
-
-    /// Names an option of a queue that needs cluster version 4.
-    pub(crate) fn new_feature(&self, is_exclusive: bool) -> Option<&'static str> {
-        if self.overflow == Overflow::RejectAsDeadLetter {
-            return Some("x-overflow=reject-publish-dlx");
-        }
-        let mut configs = self.configs();
-        configs.retain(|(key, value)| QueueConfigs::needs_fourth_version(key, Some(value)));
-        configs.into_iter().find_map(|(key, _)| match key {
-            "length_max" => (!is_exclusive).then_some("an x-max-length outside 1 to 100000"),
-            "attempts_max" => Some("an x-delivery-limit above 999"),
-            "lock_max_ms" => Some("an x-consumer-timeout above 7 days"),
-            _ => Some("x-max-length-bytes"),
-        })
     }
 
     fn of_exchange(entry: &Entry) -> Result<Self> {

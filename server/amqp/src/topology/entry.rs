@@ -46,8 +46,7 @@ pub(crate) enum Kind {
     /// The queue is counted for a deletion with `if-empty`, and confirms no publish meanwhile. Of a connection: an
     /// operator closes it, and the name is the reason. Without a target: the same for a whole virtual host.
     Closing = 9,
-    /// Configs of the native queue follow its policies, even if no declaration has created it. This kind and the later
-    /// ones need cluster version 4.
+    /// Configs of the native queue follow its policies, even if no declaration has created it.
     Governed = 10,
     /// The queue gets a dead-letter topic for a policy.
     LetterTopic = 11,
@@ -130,7 +129,7 @@ pub(crate) struct Entry {
     /// Of a queue: another protocol has created it, and no client has given it arguments.
     #[prost(bool, tag = "19")]
     pub(crate) is_adopted: bool,
-    /// Of a queue: its native name, if another queue had the usual one. Needs cluster version 4.
+    /// Of a queue: its native name, if another queue had the usual one.
     #[prost(string, tag = "20")]
     pub(crate) native_name: String,
     /// Of `Deleting`: messages that expire within this time after the mark still become dead letters.

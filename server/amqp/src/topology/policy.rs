@@ -53,10 +53,6 @@ impl Policy {
         Ok(Self { id: entry.named_id(), entry: entry.clone(), pattern, targets, settings: Settings::of(entry)? })
     }
 
-    pub(crate) fn check_version(&self, cluster_version: u32) -> Result<()> {
-        self.pattern.check_version(cluster_version)
-    }
-
     fn matches(&self, candidate: &Declared) -> bool {
         let is_quorum = candidate.own_options.is_quorum;
         let target = match candidate.kind() {

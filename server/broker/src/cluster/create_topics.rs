@@ -7,12 +7,12 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tidelog_proto::api::{self, TopicSelector, v1};
+use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::{TopicId, TopicName};
 use tidelog_proto::text::Counted;
 use tidelog_raft::metadata::{
-    Assignment, BrokerLoad, ClusterVersion, CreateTopic, MetadataCommand, MetadataLimit, TopicConfigKey, TopicConfigs,
+    Assignment, BrokerLoad, CreateTopic, MetadataCommand, MetadataLimit, TopicConfigKey, TopicConfigs,
     canonical_config, place,
 };
 use tokio::time::timeout;
@@ -104,14 +104,10 @@ pub(crate) async fn create(
         TopicName::new(&topic.name).map_err(|error| v1::Error::new(ErrorCode::InvalidTopic, error.to_string()))?;
     let permit = access.topic(&TopicSelector::Name(name), None)?;
     let defaults = &node.config;
-    let (broker_count, cluster_version) = {
-        let state = node.metadata.state().borrow().clone();
-        (u32::try_from(state.brokers().len()).unwrap_or(u32::MAX), state.cluster_version())
-    };
+    let broker_count = u32::try_from(node.metadata.state().borrow().brokers().len()).unwrap_or(u32::MAX);
     // The cluster may still be forming. If it has fewer brokers than the default replication factor, the topic starts
     // with fewer replicas and gets the rest as brokers join.
     let is_early = topic.replication_factor.is_none() && defaults.default_replication_factor > broker_count;
-    let is_noted = is_early && cluster_version >= Some(ClusterVersion::SECOND);
     let plan = TopicPlan {
         permit: &permit,
         internal: false,
@@ -119,25 +115,18 @@ pub(crate) async fn create(
         replication_factor: topic
             .replication_factor
             .unwrap_or_else(|| defaults.default_replication_factor.min(broker_count)),
-        replicas_wanted: is_noted.then_some(defaults.default_replication_factor),
+        replicas_wanted: is_early.then_some(defaults.default_replication_factor),
         assigned,
         configs: &topic.configs,
         validate_only,
     };
     let topic_id = new_topic_id(node, topic.creation_id);
-    let created = match create_with_id(node, plan, topic_id).await {
+    match create_with_id(node, plan, topic_id).await {
         Err(error) if topic.creation_id.is_some() && error.known_code() == Some(ErrorCode::TopicAlreadyExists) => {
-            created_by_earlier_try(node, &permit.target().name, topic_id).await?.ok_or(error)?
+            created_by_earlier_try(node, &permit.target().name, topic_id).await?.ok_or(error)
         }
-        created => created?,
-    };
-    if is_early
-        && !is_noted
-        && let Ok(topic_id) = api::topic_id("topic_id", &created.topic_id)
-    {
-        node.growing_topics.lock().add(topic_id, defaults.default_replication_factor);
+        created => created,
     }
-    Ok(created)
 }
 
 /// Describes the existing topic `name`, if its id stems from the same creation id as `tried`.

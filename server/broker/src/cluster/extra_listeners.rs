@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_raft::metadata::{ClusterVersion, ListenerAddresses, MetadataCommand, MetadataState};
+use tidelog_raft::metadata::{ListenerAddresses, MetadataCommand, MetadataState};
 use tidelog_raft::tasks::{TaskKind, spawn};
 
 use crate::config::BrokerConfig;
@@ -13,7 +13,7 @@ use crate::replicas::Node;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Replaces the listeners that the metadata has for this broker, which must be registered. Tries once before it
-/// returns. After a failure, and until the cluster has version 3, it continues in the background.
+/// returns. After a failure, it continues in the background.
 pub async fn publish(node: &Arc<Node>, listeners: ListenerAddresses) {
     let (broker_id, boot_id) = (node.config.node_id, node.host.me().boot_id);
     let state = node.metadata.state().borrow().clone();
@@ -21,17 +21,11 @@ pub async fn publish(node: &Arc<Node>, listeners: ListenerAddresses) {
         return;
     }
     let command = MetadataCommand::SetListeners { broker_id, boot_id, listeners };
-    if is_supported(&state) {
-        if node.propose_or_log(&command).await {
-            return;
-        }
-    } else if let Some(warning) = warnings(&state, &node.config).first() {
-        tracing::warn!("{warning}");
+    if node.propose_or_log(&command).await {
+        return;
     }
     let held = Arc::clone(node);
     spawn(TaskKind::Background(&node.scope), "publish listeners", async move {
-        // The wait cannot fail, because the task holds the node.
-        drop(held.metadata.state().wait_for(is_supported).await);
         while !held.propose_or_log(&command).await {
             tokio::time::sleep(RETRY).await;
         }
@@ -43,19 +37,9 @@ pub fn warnings(state: &MetadataState, config: &BrokerConfig) -> Vec<String> {
     let warning = |name| {
         let others = state.brokers().filter(|(id, _)| *id != config.node_id);
         let lacking = others.filter(|(_, broker)| !broker.listeners.contains_key(name));
-        let lacking: Vec<String> = lacking.map(|(id, _)| id.to_string()).collect();
-        if lacking.is_empty() {
-            None
-        } else if is_supported(state) {
-            let ids = lacking.join(", ");
-            Some(format!(
-                "clients of the listener {name} cannot reach the brokers that lack it ({ids}); set extra_listen there"
-            ))
-        } else {
-            Some(format!(
-                "clients of the listener {name} reach only one broker below cluster version 3; run: tidelog cluster upgrade"
-            ))
-        }
+        let ids = lacking.map(|(id, _)| id.to_string()).collect::<Vec<_>>().join(", ");
+        let problem = format!("clients of the listener {name} cannot reach the brokers that lack it ({ids})");
+        (!ids.is_empty()).then(|| format!("{problem}; set extra_listen there"))
     };
     let own = state.broker(config.node_id).into_iter().flat_map(|own| &own.listeners);
     let shared = own.filter_map(|(name, address)| {
@@ -65,8 +49,4 @@ pub fn warnings(state: &MetadataState, config: &BrokerConfig) -> Vec<String> {
         Some(format!("brokers {me} and {id} both advertise {address} for the listener {name}; correct extra_advertise"))
     });
     config.extra_listen.keys().filter_map(warning).chain(shared).collect()
-}
-
-fn is_supported(state: &MetadataState) -> bool {
-    state.cluster_version() >= Some(ClusterVersion::THIRD)
 }

@@ -183,6 +183,9 @@ broker_configs! {
     JwtIssuers jwt_issuers: Vec<JwtIssuer> = "jwt_issuers", (Kind::JwtIssuers, None), None,
         "Further issuers of JWTs, each in a section [jwt_issuers.NAME] with issuer, audience and keys, and optionally \
          user_claim, roles_claim, subject_prefix and roles.";
+    AcceptSecretReaders accept_secret_readers: Option<String> = "accept_secret_readers", (Kind::Text, None), None,
+        "Users and roles, such as standby,role:copier, that may export password hashes after an upgrade from cluster \
+         version 4 or lower. That upgrade waits while any other would gain this right.";
     MetricsOpen metrics_open: bool = "metrics_open", (Kind::Flag, None), Some("false"),
         "Serve /metrics without a login. Its labels name topics, groups and users.";
     AuditReads audit_reads: bool = "audit_reads", (Kind::Flag, None), Some("false"),

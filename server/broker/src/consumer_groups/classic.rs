@@ -27,7 +27,7 @@ use tidelog_raft::coordinator::{
     ClassicMember, ClassicRole, ConsumerGroup, CoordinatorState, EndedGeneration, Generation, GroupChange, GroupError,
     Member, Transfer,
 };
-use tidelog_raft::metadata::{ClusterVersion, MetadataState};
+use tidelog_raft::metadata::MetadataState;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -173,8 +173,7 @@ impl Groups {
     /// Replicates a group's generation, and then answers the members that wait for it.
     async fn write_generation(&self, group_id: GroupId, write: Write) {
         let (number, members) = write.generation.as_ref().map_or((0, 0), |it| (it.number, it.members.len()));
-        let keeps_empty = self.metadata.borrow().cluster_version() >= Some(ClusterVersion::THIRD);
-        let change = if write.generation.is_none() && keeps_empty {
+        let change = if write.generation.is_none() {
             let EndedGeneration { number, protocol_type } = write.ended.clone();
             GroupChange::EndGeneration { number, protocol_type, time_ms: self.clock.now_ms() }
         } else {
@@ -234,9 +233,6 @@ impl Groups {
             tracing::warn!(group = %group_id, %error, "member with group.protocol=consumer refused");
             error
         };
-        if !self.has_fourth_version() {
-            return Err(refused("converting it needs cluster version 4; run: tidelog cluster upgrade"));
-        }
 
         let group = self.stored(group_id);
         let generation = group.as_ref().and_then(|group| group.generation()).ok_or(HeartbeatError::Changing)?;
@@ -356,10 +352,6 @@ impl Groups {
         join: Join,
     ) -> Result<Joined, Refusal> {
         let Join { member_id, is_new, member, protocol_type, protocols, .. } = join;
-        if !self.has_fourth_version() {
-            tracing::warn!(group = %group_id, "classic member refused: a mixed group needs tidelog cluster upgrade");
-            return Err(Refusal::InconsistentProtocol);
-        }
 
         let shared = group.members().find_map(|(_, member)| member.classic.as_ref());
         let chosen = protocols.into_iter().find(|(name, _)| shared.is_none_or(|role| role.protocol == *name));

@@ -1,4 +1,4 @@
-//! Decides in whose name offsets are committed, and chooses the command that the cluster version allows.
+//! Decides in whose name offsets are committed, and chooses the command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,7 @@ impl Groups {
         let latest =
             self.sessions.lock().as_mut().and_then(|it| Some(it.handover(group_id, &member_id)?.as_ref()?.epoch()));
         let is_stale = latest != Some(epoch);
-        if is_stale || !self.has_fourth_version() {
+        if is_stale {
             return Ok(Author { by: StagedBy::Member(Committer { member_id, epoch }), is_stale });
         }
         Ok(Author { by: StagedBy::CurrentMember(member_id), is_stale })
@@ -80,24 +80,12 @@ impl Groups {
         });
     }
 
-    /// Returns the command for the plain commit of a Kafka client.
-    pub fn commit_of_kafka(&self, by: StagedBy, offsets: Offsets) -> GroupChange {
-        match (by, self.has_fourth_version()) {
-            (StagedBy::Outsider, false) => GroupChange::Commit { by: None, offsets },
-            (StagedBy::Member(by), false) => GroupChange::Commit { by: Some(by), offsets },
-            (StagedBy::Generation(generation), false) => GroupChange::CommitInGeneration { generation, offsets },
-            (by, _) => GroupChange::CommitLatest { by, offsets, keeps_higher: false },
-        }
-    }
-
     /// Returns the command for the commit of a member of gRPC. Such a member also commits in the background, which must
     /// not take a higher offset out of its transaction.
-    pub(super) fn commit_of_stream(&self, by: Option<Committer>, offsets: Offsets) -> GroupChange {
+    pub(super) fn commit_of_stream(by: Option<Committer>, offsets: Offsets) -> GroupChange {
         match by {
-            Some(by) if self.has_fourth_version() => {
-                GroupChange::CommitLatest { by: StagedBy::Member(by), offsets, keeps_higher: true }
-            }
-            by => GroupChange::Commit { by, offsets },
+            Some(by) => GroupChange::CommitLatest { by: StagedBy::Member(by), offsets, keeps_higher: true },
+            None => GroupChange::Commit { by: None, offsets },
         }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) async fn create(node: &Node) -> Result<(), v1::Error> {
         internal: true,
         partition_count: PARTITIONS,
         replication_factor: REPLICAS.min(brokers),
-        // Not needed for this topic: the function `grow` adds replicas as brokers join, whatever the cluster version.
+        // Not needed for this topic: the function `grow` adds replicas as brokers join.
         replicas_wanted: None,
         configs: &configs,
         assigned: &[],

@@ -157,7 +157,8 @@ impl Groups {
         check_topics(access, &member)?;
         let is_changed = known != Some(&member);
         if is_changed {
-            self.change(group_id, self.join_of_kafka(member_id.clone(), member.clone())).await?;
+            self.change(group_id, GroupChange::JoinLarge { member_id: member_id.clone(), member: member.clone() })
+                .await?;
         }
 
         let epoch = self.stored(group_id).ok_or(HeartbeatError::UnknownMember)?.epoch();
@@ -183,14 +184,6 @@ impl Groups {
         self.change(group_id, GroupChange::Leave { member_ids: vec![member_id.clone()], time_ms: self.clock.now_ms() })
             .await?;
         self.led(|sessions| sessions.schedule_rebalance([group_id.clone()].into()))
-    }
-
-    fn join_of_kafka(&self, member_id: MemberId, member: Member) -> GroupChange {
-        if self.has_fourth_version() {
-            GroupChange::JoinLarge { member_id, member }
-        } else {
-            GroupChange::Join { member_id, member }
-        }
     }
 
     /// Returns the partitions that a member owns and keeps, and the epoch in which it got them.

@@ -321,7 +321,7 @@ impl Membership {
 
         let epoch = GroupEpoch::new(RaftIndex::new(commit.epoch));
         let by = Some(Committer { member_id: self.subscription.member_id.clone(), epoch });
-        match self.change(self.groups.commit_of_stream(by, offsets)).await {
+        match self.change(Groups::commit_of_stream(by, offsets)).await {
             Ok(GroupOutcome::Committed { refused }) => Ok(answer(topic_partitions(refused), None)),
             Ok(_) => Ok(answer(Vec::new(), None)),
             Err(error @ (CoordinateError::TooLarge(_) | CoordinateError::Refused(GroupError::Limit { .. }))) => {

@@ -211,8 +211,7 @@ impl Changes {
     pub async fn add_partitions(&self, topic: &Arc<Topic>, count: u32) -> Result<(), ChangeError> {
         self.authorize(Operation::Write, Resource::Topic(topic.name.as_str()))?;
         let loads = self.state().broker_loads_of([topic]);
-        let factor = topic.replication_factor_in(self.state().cluster_version());
-        let placed = assignments(&self.node, loads, &[], count, factor);
+        let placed = assignments(&self.node, loads, &[], count, topic.replicas_each());
         let assignments = placed?;
         let first_partition = PartitionId::new(topic.partition_count());
         self.propose(MirrorChange::CopyPartitions { topic_id: topic.id, first_partition, assignments }).await

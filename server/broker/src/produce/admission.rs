@@ -114,10 +114,7 @@ impl Requirement {
     async fn meet(&self, plane: &DataPlane, partition: &HostedPartition) -> Result<LogRequirement, v1::Error> {
         match self {
             Self::Once(id) => Ok(LogRequirement::Once(*id)),
-            Self::AtOffset(offset) => {
-                plane.check_third_version("an expected offset")?;
-                Ok(LogRequirement::Condition(AppendCondition::AtOffset(*offset)))
-            }
+            Self::AtOffset(offset) => Ok(LogRequirement::Condition(AppendCondition::AtOffset(*offset))),
             Self::Transaction(transaction, Joining::Add) => {
                 let begin = participation::prepare(plane, partition, transaction, Joining::Add).await?;
                 Ok(begin.map_or(LogRequirement::Condition(AppendCondition::StartsAtZero), LogRequirement::Begin))
@@ -147,8 +144,6 @@ enum LogRequirement {
 pub enum Refusal {
     /// The batch is malformed or violates a config of its topic.
     Batch(batch::ProduceError),
-    /// Brokers of the first release cannot decompress the batch.
-    OldCluster(Compression),
     /// The log rejected the batch.
     Log(ProduceError),
     /// A requirement of the batch cannot be met.
@@ -175,10 +170,6 @@ impl Refusal {
     ) -> v1::Error {
         match self {
             Self::Batch(error) => reply_error::refused_batch(error),
-            Self::OldCluster(codec) => {
-                let message = format!("{codec} needs cluster version 2; to raise it, run: tidelog cluster upgrade");
-                v1::Error::new(ErrorCode::UnsupportedCompressionType, message)
-            }
             Self::Log(error) => {
                 let leadership = *partition.log().leadership().borrow();
                 reply_error::produce_error(&plane.table.load(), leadership, stamp.map(|stamp| stamp.epoch), error)
@@ -244,12 +235,7 @@ pub(crate) async fn append(
     limits.batch_bytes_max = limits.batch_bytes_max.min(BATCH_BYTES_CEILING);
     limits.compare_compressed_times = encoder == Encoder::Other;
 
-    let codec = batch.header().compression();
-    let is_foreign = matches!(codec, Compression::Snappy | Compression::Zstd);
-    if is_foreign && !plane.has_second_version() {
-        return Err(Refusal::OldCluster(codec));
-    }
-    limits.walk_compressed |= is_foreign;
+    limits.walk_compressed |= matches!(batch.header().compression(), Compression::Snappy | Compression::Zstd);
 
     let mut batch = check(&plane.validation, batch, limits).await?;
     if settings.timestamp_type == TimestampType::LogAppendTime {

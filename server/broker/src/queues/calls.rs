@@ -92,9 +92,6 @@ async fn serve(
         reply_error::check_limit("client_id_bytes", CLIENT_ID_BYTES_MAX, bytes, || {
             format!("client_id has {bytes} bytes")
         })?;
-        if open.detached {
-            node.plane.check_third_version("a detached member")?;
-        }
         check_count(open.acquired.iter().map(|acquired| acquired.count))?;
         let (found, task, mut permit) = task::<ReadGroup>(&node, tasks, &access, &open.queue).await?;
         let mut topic = readable::<ReadTopic>(&node, &access, &found)?;

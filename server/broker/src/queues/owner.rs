@@ -17,7 +17,7 @@ use tidelog_proto::queue::DLQ_SUFFIX;
 use tidelog_proto::security::{AccessMode, Effect, Grantee, Name, Operation, Resource, virtual_host_group};
 use tidelog_raft::ReplicatedLog as _;
 use tidelog_raft::metadata::security::{Roles, Security};
-use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, QueueOwner, Schedule};
+use tidelog_raft::metadata::{MetadataState, Queue, QueueOwner, Schedule};
 
 use crate::access::Access;
 use crate::access::gate::Requirement;
@@ -146,7 +146,7 @@ impl Topics {
     ) -> Result<Option<QueueOwner>, v1::Error> {
         let caller = self.caller(state.security(), access.identity());
         let Some(named) = named else {
-            return Ok(caller.filter(|_| is_new && state.cluster_version() >= Some(ClusterVersion::THIRD)));
+            return Ok(caller.filter(|_| is_new));
         };
         let user = Name::new(named).map_err(|error| invalid(error.to_string()))?;
         let caller = caller.filter(|caller| caller.user == user);

@@ -13,24 +13,13 @@ pub mod leaders;
 pub mod lifecycle;
 pub mod member;
 
-use tidelog_proto::api::v1;
-use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
-use tidelog_raft::metadata::{ChangeShareGroup, ClusterVersion, MetadataState, ShareGroup, ShareQueue};
+use tidelog_raft::metadata::{ChangeShareGroup, MetadataState, ShareGroup, ShareQueue};
 
 use crate::access::Access;
 use crate::access::permission::Permission;
 use crate::access::permit::{Denied, Permit};
 use crate::replicas::Node;
-
-/// Rejects share groups below cluster version 4.
-pub fn check_version(node: &Node) -> Result<(), v1::Error> {
-    if node.metadata.state().borrow().cluster_version() >= Some(ClusterVersion::FOURTH) {
-        return Ok(());
-    }
-    let message = "share groups need cluster version 4; to raise it, run: tidelog cluster upgrade";
-    Err(v1::Error::new(ErrorCode::UnsupportedVersion, message))
-}
 
 /// Extends a permit for a group to one of its queues, unless a rule on that queue denies it.
 pub fn authorize<P: Permission<Target = GroupId>>(

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tidelog_log::{LogConfig, LogIdentity};
-use tidelog_raft::metadata::{ClusterVersion, TopicSettings};
+use tidelog_raft::metadata::TopicSettings;
 use tidelog_raft::{CleanUpError, Hold, ReplicatedLog as _, RunningTime};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
@@ -214,9 +214,6 @@ fn note_outcome(node: &Node, partition: &OpenPartition, outcome: Result<(), Clea
 /// `producer_states_max`. Only leaders trim, so that all replicas of a partition keep the same producers.
 async fn trim_producers(node: &Node) {
     let Some(now) = node.clock().confirmed() else { return };
-    if node.metadata.state().borrow().cluster_version() < Some(ClusterVersion::THIRD) {
-        return;
-    }
     let counts = open_partitions(node).iter().map(|partition| partition.group.producer_count()).collect();
     let (kept, evicted) =
         (fair_share(counts, node.config.producer_states_max), &node.plane.metrics.producer_states_evicted);

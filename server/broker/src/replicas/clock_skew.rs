@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tidelog_raft::tasks::{TaskKind, spawn};
 use tidelog_raft::{ClockDoubt, ReplicatedLog as _};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::replicas::Node;
@@ -21,8 +22,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the lost time is stored while it does not change. After a crash, up to this much more time is lost.
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Compares the clocks of all brokers from now on.
-pub(crate) async fn start(node: &Arc<Node>) {
+/// Compares the clocks of all brokers from now on. The result becomes `true` once this run has stored the lost time.
+pub(crate) async fn start(node: &Arc<Node>) -> watch::Receiver<bool> {
     let deadline = Instant::now() + START_TIMEOUT;
     compare(node);
     while node.clock().doubt().is_some() && Instant::now() < deadline {
@@ -36,12 +37,14 @@ pub(crate) async fn start(node: &Arc<Node>) {
             compare(&held);
         }
     });
+    let (stored, is_stored) = watch::channel(false);
     // This task ends by itself, so that no write follows the shutdown.
-    spawn(TaskKind::Draining(&node.scope), "store lost time", store_lost_time(Arc::clone(node)));
+    spawn(TaskKind::Draining(&node.scope), "store lost time", store_lost_time(Arc::clone(node), stored));
+    is_stored
 }
 
 /// Keeps the stored lost time current, until the node stops. A slow disk must not delay the comparisons.
-async fn store_lost_time(node: Arc<Node>) {
+async fn store_lost_time(node: Arc<Node>, stored: watch::Sender<bool>) {
     let mut stopping = node.scope.stopping();
     let mut jumps = node.clock().jumps();
     let mut stored_digest = None;
@@ -56,6 +59,10 @@ async fn store_lost_time(node: Arc<Node>) {
                 tracing::warn!(%error, "failed to store the lost time, will retry");
             }
             has_failed = outcome.is_err();
+            // Until the time is confirmed, there is no digest, and nothing is written.
+            if !has_failed && digest.is_some() {
+                stored.send_replace(true);
+            }
             stored_digest = digest;
             stored_at = Instant::now();
         }

@@ -30,7 +30,7 @@ use crate::config::BrokerConfig;
 use crate::finding::{AlertRule, Finding};
 
 /// What the configs of brokers set.
-pub(crate) type Reports = BTreeMap<BrokerId, ClusterConfigs>;
+type Reports = BTreeMap<BrokerId, ClusterConfigs>;
 
 /// The defaults in force on this broker.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,9 +53,9 @@ pub struct Defaults {
 }
 
 impl Defaults {
-    /// Combines the configs in `metadata` with this broker's, and with those of other brokers that it has `asked`.
-    pub(crate) fn new(metadata: &MetadataState, config: &BrokerConfig, asked: &Reports) -> Self {
-        let report = |id| Some((id, metadata.broker_configs().get(&id).or(asked.get(&id))?.clone()));
+    /// Combines the configs in `metadata` with this broker's.
+    pub(crate) fn new(metadata: &MetadataState, config: &BrokerConfig) -> Self {
+        let report = |id| Some((id, metadata.broker_configs().get(&id)?.clone()));
         let mut of_brokers: Reports = metadata.brokers().filter_map(|(id, _)| report(id)).collect();
         let own = reported_configs(config, metadata);
         let written = own_configs(config).as_changes();
@@ -91,7 +91,7 @@ impl Defaults {
 
     /// Returns the defaults that `node` has once it has applied `metadata`.
     pub fn at(node: &Node, metadata: &MetadataState) -> Self {
-        Self::new(metadata, &node.config, &node.reports.borrow())
+        Self::new(metadata, &node.config)
     }
 
     /// Checks whether these defaults include all configs of `metadata`.

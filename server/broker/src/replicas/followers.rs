@@ -3,7 +3,7 @@
 use tidelog_log::LogIdentity;
 use tidelog_proto::ids::BrokerId;
 use tidelog_raft::GroupHealth;
-use tidelog_raft::metadata::{ClusterVersion, Rack};
+use tidelog_raft::metadata::Rack;
 
 use super::Node;
 
@@ -25,10 +25,6 @@ pub fn in_rack(node: &Node, identity: LogIdentity, rack: &str) -> Vec<BrokerId> 
 fn assigned_in_rack(node: &Node, identity: LogIdentity, rack: &str) -> Vec<BrokerId> {
     let state = node.metadata.state();
     let metadata = state.borrow();
-    // Followers of earlier releases refuse Kafka's consumers.
-    if metadata.cluster_version() < Some(ClusterVersion::FOURTH) {
-        return Vec::new();
-    }
     let Some(partition) = metadata.topic(identity.topic_id).and_then(|topic| topic.partition(identity.partition))
     else {
         return Vec::new();

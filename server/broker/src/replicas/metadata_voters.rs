@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_proto::ids::BrokerId;
 use tidelog_raft::metadata::{MetadataCommand, Partition};
 use tidelog_raft::{Reconfiguration, ReplicaId, ReplicatedLog as _};
 use tokio::time::{sleep, timeout};
@@ -60,16 +59,13 @@ async fn step(node: &Node) -> Duration {
     if move_partitions(node).await | is_changing { STEP } else { LOOK }
 }
 
-/// Adds missing replicas to topics once there are enough brokers. If the metadata records a topic's target replication
-/// factor, the metadata leader adds them. Otherwise the broker that lists the topic in `growing_topics` does.
+/// Adds missing replicas to topics once there are enough brokers. Only the metadata leader does so.
 async fn add_wanted_replicas(node: &Node) {
-    let is_there = |broker: BrokerId| node.is_up(broker);
-    let state = node.metadata.state().borrow().clone();
-    let mut moves = state.missing_replicas(&node.growing_topics.lock().wanted(&state), is_there);
-    if node.metadata.leadership().borrow().is_serving {
-        moves.extend(state.wanted_replicas(is_there));
+    if !node.metadata.leadership().borrow().is_serving {
+        return;
     }
-    for (identity, assignment) in moves {
+    let state = node.metadata.state().borrow().clone();
+    for (identity, assignment) in state.wanted_replicas(|broker| node.is_up(broker)) {
         let (topic_id, partition) = (identity.topic_id, identity.partition);
         let added = MetadataCommand::AssignReplicas { topic_id, partition, assignment };
         match node.metadata.propose(&added).await {

@@ -17,9 +17,8 @@ use tidelog_raft::tasks::Scope;
 use tidelog_raft::{ClusterClock, Host, Leadership, MetadataGroup, ReplicatedLog as _, Supervisor};
 use tokio::sync::{Notify, watch};
 
-use super::defaults::{Defaults, Reports};
+use super::defaults::Defaults;
 use super::feature::Feature;
-use super::missing_replicas::GrowingTopics;
 use super::old_replicas::OldReplicas;
 use super::open_partition::OpenPartition;
 use super::outage_history::OutageHistory;
@@ -33,6 +32,7 @@ use crate::alert_book::{AlertBook, OnDemand};
 use crate::config::BrokerConfig;
 use crate::data_plane::DataPlane;
 use crate::fetch::list_offsets::list_offsets;
+use crate::lifecycle::raise_version;
 use crate::partitions::table::ClusterSnapshot;
 use crate::queue_manager::QueueManager;
 use crate::replicas::producer_ids::ProducerIds;
@@ -67,8 +67,6 @@ pub struct Node {
     pub(crate) offline: Mutex<BTreeSet<LogIdentity>>,
     /// The defaults in force. Changed only by the reconciling task.
     pub(crate) defaults: watch::Sender<Arc<Defaults>>,
-    /// What other brokers have answered about their config files, before cluster version 4.
-    pub(super) reports: watch::Sender<Reports>,
     pub(super) routing: Routing,
     pub(super) statuses: Statuses,
     pub(super) unopened: Unopened,
@@ -86,11 +84,10 @@ pub struct Node {
     pub registered: watch::Sender<bool>,
     /// Becomes `true` once the broker is registered and its partitions are open, or have had some time to open.
     pub(crate) joined: watch::Sender<bool>,
+    /// `true` while the start waits for an operator or another broker, because the cluster version cannot be raised.
+    pub(crate) is_blocked: watch::Sender<bool>,
     /// The background tasks. They stop before the replicas close.
     pub scope: Scope,
-    /// The topics that still need more replicas. Updated by calls that create topics and partitions, and by the task
-    /// that adds replicas.
-    pub growing_topics: Mutex<GrowingTopics>,
     pub(super) reach: watch::Sender<UnreachableBrokers>,
     pub(super) old_replicas: Mutex<OldReplicas>,
     pub alerts: Mutex<AlertBook>,
@@ -118,7 +115,7 @@ impl Node {
         plane.gate.follow(metadata.security());
         plane.cold.bucket.follow(metadata.state());
         plane.clock.get_or_init(|| host.peers().clock().clone());
-        let defaults = Defaults::new(&metadata.state().borrow(), &plane.config, &Reports::new());
+        let defaults = Defaults::new(&metadata.state().borrow(), &plane.config);
         Self {
             defaults: watch::Sender::new(Arc::new(defaults)),
             reach: watch::Sender::default(),
@@ -129,7 +126,6 @@ impl Node {
             security_turn: tokio::sync::Mutex::default(),
             scope: Scope::new(host.peers().supervisor()),
             started_ms: host.environment().now_ms(),
-            reports: watch::Sender::default(),
             config: Arc::clone(&plane.config),
             address,
             described,
@@ -153,7 +149,7 @@ impl Node {
             reconcile_again: Notify::new(),
             registered: watch::Sender::new(false),
             joined: watch::Sender::new(false),
-            growing_topics: Mutex::default(),
+            is_blocked: watch::Sender::new(false),
         }
     }
 
@@ -161,6 +157,20 @@ impl Node {
     pub async fn joined(&self) {
         // Cannot fail: `self` holds the sender.
         drop(self.joined.subscribe().wait_for(|joined| *joined).await);
+    }
+
+    /// Waits until the broker has joined its cluster, or cannot join before the cluster version is raised. The metadata is
+    /// current in both cases.
+    ///
+    /// # Errors
+    /// The broker waits for the cluster version, and has opened no partition.
+    pub async fn joined_or_blocked(&self) -> Result<(), v1::Error> {
+        let mut is_blocked = self.is_blocked.subscribe();
+        tokio::select! {
+            biased;
+            () = self.joined() => Ok(()),
+            _ = is_blocked.wait_for(|is_blocked| *is_blocked) => Err(raise_version::refusal(self.config.node_id)),
+        }
     }
 
     /// Returns the metadata group.

@@ -20,7 +20,7 @@ use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::group::COORDINATOR_TOPIC;
 use tidelog_proto::ids::{PartitionId, TopicId, TopicName};
-use tidelog_raft::metadata::{self, ClusterVersion, FlushMode, MetadataState, TopicSettings};
+use tidelog_raft::metadata::{self, FlushMode, MetadataState, TopicSettings};
 use tidelog_raft::{Bootstrap, Group, GroupKind, HostError, ReplicaId, ReplicatedLog as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -93,13 +93,10 @@ pub(crate) async fn run(node: Arc<Node>) {
 async fn follow_metadata(node: Arc<Node>, reconciled: &watch::Sender<MetadataState>, seedings: &Seedings) {
     let (mut state, mut stopping) = (node.metadata.state(), node.scope.stopping());
     let (mut known, mut failed) = (MetadataState::new(), Topics::new());
-    let mut reports = node.reports.subscribe();
     let (mut back_off, mut retry_at) = (BackOff::default(), None);
+    node.host.append_journal().enable();
     loop {
         let now = state.borrow_and_update().clone();
-        if now.cluster_version() >= Some(ClusterVersion::FOURTH) {
-            node.host.append_journal().enable();
-        }
         let mut topics = changed_topics(&known, &now);
         if defaults::update(&node, &now) {
             topics.extend(now.topics().map(|topic| topic.id));
@@ -122,7 +119,6 @@ async fn follow_metadata(node: Arc<Node>, reconciled: &watch::Sender<MetadataSta
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 stopped = node.peers().stopped() => Some(stopped),
                 changed = state.changed() => if changed.is_err() { return } else { break },
-                _ = reports.changed() => break,
                 () = seedings.succeeded() => {
                     retry_at = Some(Instant::now());
                     break;

@@ -74,9 +74,8 @@ pub(super) fn update(node: &Node) {
     node.plane.table.replace(table);
 }
 
-/// Shows the brokers and the cluster version of `state` in the table, and what it says about `topics`.
+/// Shows the brokers of `state` in the table, and what it says about `topics`.
 pub(super) fn publish(node: &Node, state: &MetadataState, topics: &BTreeSet<TopicId>) {
-    node.plane.set_cluster_version(state.cluster_version());
     let _updating = node.routing.changed.lock();
     let current = node.plane.table.snapshot();
     if topics.is_empty() && current.has_brokers(state.brokers().map(|(id, broker)| (id, broker.address.as_str()))) {

@@ -1,7 +1,6 @@
 //! `Admin.ClaimTier`.
 
 use tidelog_proto::api::v1;
-use tidelog_raft::metadata::{ClusterVersion, MetadataError};
 
 use super::error::refused;
 use super::source::{self, Source};
@@ -28,10 +27,6 @@ pub async fn claim(
     }
     source::check_store(node).await?;
     let state = source::current(node);
-    let needs = ClusterVersion::FIFTH;
-    if let Some(current) = state.cluster_version().filter(|current| *current < needs) {
-        return Err(v1::Error::from(&MetadataError::NeedsClusterVersion { current, needs }).into());
-    }
     node.plane.cold.bucket.check_not_read_only().map_err(refused)?;
     let own_id = source::own_id(node)?;
     if let Some(owner) = owners::list(node, own_id).await?.into_values().next() {

@@ -1,12 +1,12 @@
 //! The lease on a cluster's folder. It keeps brokers that lack what the store has from writing there: those that were
 //! started from old snapshots, and a cluster whose copy has run meanwhile.
 //!
-//! `protocol` has the rules. This module gives them the metadata and the store, from cluster version 5 on.
+//! `protocol` has the rules. This module gives them the metadata and the store.
 
 mod protocol;
 
 use bytes::Bytes;
-use tidelog_raft::metadata::{ClusterVersion, Lease, MetadataCommand, MetadataState};
+use tidelog_raft::metadata::{ClusterVersion, Lease, MetadataCommand};
 use tidelog_tier::Listing;
 use tokio::sync::Mutex;
 
@@ -29,9 +29,6 @@ struct Cluster<'a>(&'a Node);
 /// The first call of a broker renews the lease, because a copy of its disk has every name from before its start.
 pub(super) async fn checked_listing(node: &Node, lease: &LeaseHolder) -> Result<Listing, ColdError> {
     let cluster = Cluster(node);
-    if !is_needed(&current(node)) {
-        return cluster.listing().await;
-    }
     {
         // A broker that may not write would commit a name that the store never gets.
         node.plane.cold.bucket.check_writable().await?;
@@ -45,7 +42,7 @@ pub(super) async fn checked_listing(node: &Node, lease: &LeaseHolder) -> Result<
 /// Draws the next name, so that snapshots from before this moment no longer have the lease.
 pub(super) async fn renew(node: &Node, lease: &LeaseHolder) -> Result<(), ColdError> {
     let _turn = lease.0.lock().await;
-    if is_needed(&current(node)) { protocol::renew(&Cluster(node)).await } else { Ok(()) }
+    protocol::renew(&Cluster(node)).await
 }
 
 /// Checks whether this cluster has the lease, without any write.
@@ -60,10 +57,6 @@ pub(super) async fn is_held(node: &Node) -> Result<bool, ColdError> {
 /// Takes the lease from whichever cluster has it.
 pub(super) async fn claim(node: &Node) -> Result<(), ColdError> {
     protocol::claim(&Cluster(node)).await
-}
-
-fn is_needed(state: &MetadataState) -> bool {
-    state.cluster_version() >= Some(ClusterVersion::FIFTH)
 }
 
 fn names(listing: &Listing) -> Vec<Name> {

@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_raft::metadata::{ClusterVersion, MetadataError};
 use tokio::time::{Instant, timeout};
 
 use super::error::{cursor_text, invalid_cursor, refused};
@@ -86,10 +85,6 @@ async fn step(
     request: &v1::RestoreFromTierRequest,
 ) -> Result<v1::RestoreFromTierResponse, v1::Error> {
     let step = Step::parse(cursor_text(&request.cursor)?).ok_or_else(invalid_cursor)?;
-    let needs = ClusterVersion::FOURTH;
-    if let Some(current) = source::current(node).cluster_version().filter(|current| *current < needs) {
-        return Err(v1::Error::from(&MetadataError::NeedsClusterVersion { current, needs }));
-    }
     let new_name = match request.new_name.as_str() {
         "" => None,
         _ if request.topic.is_empty() => return Err(refused("only a single topic can get another name")),

@@ -7,8 +7,8 @@ use tidelog_proto::api::{TopicSelector, v1};
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
 use tidelog_proto::security::{Operation, Resource};
 use tidelog_raft::metadata::{
-    ClusterVersion, ConfigChange, ConfigValue, CreateTopic, Home, MetadataCommand, MetadataState, Origin, Queue,
-    QueueOwner, Renumbering, RestoreTopic, Schedule, ScheduleCursor, TopicConfigKey,
+    ConfigChange, ConfigValue, CreateTopic, Home, MetadataCommand, MetadataState, Origin, Queue, QueueOwner,
+    Renumbering, RestoreTopic, Schedule, ScheduleCursor, TopicConfigKey,
 };
 use tidelog_raft::queues::QueueNumber;
 
@@ -342,22 +342,7 @@ impl TopicRestore<'_> {
         let claims = self.request.own && self.topic.is_tiered && !self.source.lends(self.topic);
         let mut homes = if claims { self.homes() } else { Vec::new() };
         homes.retain(|home| home.cluster_id != own_id);
-        self.check_not_borrowed(&homes)?;
         Ok(homes)
-    }
-
-    /// Refuses to take over objects that another topic of this cluster reads, unless all brokers would spare them.
-    fn check_not_borrowed(&self, homes: &[Home]) -> Result<(), v1::Error> {
-        let state = current(self.node);
-        if state.cluster_version() >= Some(ClusterVersion::FIFTH) {
-            return Ok(());
-        }
-        let mut borrowers = state.tier().borrowers(homes).filter_map(|topic_id| state.topic(topic_id));
-        let Some(other) = borrowers.find(|other| other.name != *self.name) else { return Ok(()) };
-        Err(refused(format!(
-            "topic {} reads the objects of topic {} too; delete it first, or restore without --own",
-            other.name, self.topic.name
-        )))
     }
 
     fn command(

@@ -11,7 +11,7 @@ use tidelog_proto::ids::{BrokerId, RaftIndex};
 use tidelog_proto::security::{AccessMode, Effect, JWT_PREFIX, Name, Operation, Resource};
 use tidelog_raft::blocking;
 use tidelog_raft::metadata::security::{Roles, Security, SecurityCommand, Token};
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
+use tidelog_raft::metadata::{MetadataCommand, MetadataState};
 use tokio::time::timeout;
 
 use super::files::{Files, remember_requirement};
@@ -46,7 +46,7 @@ pub async fn apply(
 }
 
 /// Applies the change, if any, that `derive` makes of the current settings. Starts again if they change meanwhile, so
-/// that concurrent changes do not overwrite each other. Below cluster version 3, only those on this broker take turns.
+/// that concurrent changes do not overwrite each other.
 pub async fn apply_derived<E: From<CallError>>(
     node: &Node,
     permit: &Permit<impl Permission>,
@@ -71,10 +71,7 @@ pub async fn apply_derived<E: From<CallError>>(
 /// Waits until this broker has all committed changes. Otherwise a lagging broker would take a change for needless.
 pub async fn catch_up(node: &Node) -> Result<(), CallError> {
     let nothing = MetadataCommand::Security(SecurityCommand::SetAccess { mode: None, brokers_authenticate: None });
-    // A broker of the first release would stop at this command.
-    if node.metadata.state().borrow().validate(&nothing).is_ok() {
-        node.metadata.propose(&nothing).await.map_err(|error| change::propose_error(&error))?;
-    }
+    node.metadata.propose(&nothing).await.map_err(|error| change::propose_error(&error))?;
     Ok(())
 }
 
@@ -85,14 +82,10 @@ async fn apply_at(
     version: Option<u64>,
 ) -> Result<v1::SecurityChanged, CallError> {
     permit.describe(super::audited::parts(&command));
-    let state = node.metadata.state().borrow().clone();
-    let checked = if node.config.accepts_unprefixed_jwts() { closed_to_jwts(&state, command) } else { Ok(command) };
-    let checked = checked.and_then(|command| keeps_an_admin(node, permit.changer(), &command).map(|()| command));
-    let command = checked.inspect_err(|error| {
+    keeps_an_admin(node, permit.changer(), &command).inspect_err(|error| {
         permit.conclude(Some(&v1::Error::new(ErrorCode::InvalidRequest, error.to_string())));
     })?;
-    // `apply` checks the cluster version first. A broker of the first release would stop at this command.
-    let command = match version.filter(|_| state.cluster_version() >= Some(ClusterVersion::THIRD)) {
+    let command = match version {
         Some(version) => MetadataCommand::SecurityIf { version, command },
         None => MetadataCommand::Security(command),
     };
@@ -100,32 +93,6 @@ async fn apply_at(
     // A broker that fails to confirm applies the change as soon as it can.
     tokio::join!(confirmations(node), remember_requirement(node), followed(node));
     Ok(v1::SecurityChanged {})
-}
-
-/// Keeps a command from opening an existing user to the JWTs with its name, by removing its last credential. From
-/// cluster version 3 on, the metadata itself prevents that.
-fn closed_to_jwts(state: &MetadataState, command: SecurityCommand) -> Result<SecurityCommand, CallError> {
-    match (opened_to_jwts(state, &command), command) {
-        (None, command) => Ok(command),
-        // With this time, the command deletes no expired tokens.
-        (Some(_), SecurityCommand::CreateToken { id, token, .. }) => {
-            Ok(SecurityCommand::CreateToken { id, token, now_ms: 0 })
-        }
-        (Some(user), _) => {
-            let message = format!(
-                "user {user} would have no credential left, and below cluster version 3 every JWT with that name would \
-                 then stand for it; first run \"tidelog cluster upgrade\" or \"tidelog token create {user}\", or lock \
-                 the user out with \"tidelog user alter {user} --disable\""
-            );
-            Err(invalid_request(message, None))
-        }
-    }
-}
-
-fn opened_to_jwts(state: &MetadataState, command: &SecurityCommand) -> Option<Name> {
-    let after = (state.cluster_version() < Some(ClusterVersion::THIRD)).then(|| applied(state, command))??;
-    let before = state.security();
-    after.jwt_namesakes().difference(before.jwt_namesakes()).find(|user| before.users.contains_key(*user)).cloned()
 }
 
 /// Returns the settings after a command; `None` if it is rejected.
@@ -231,33 +198,4 @@ pub(super) fn lacks_secret(broker: BrokerId) -> String {
         "broker {broker} does not have the cluster secret: run \"tidelog cluster secret create --out cluster.key\" \
          once, copy that file into the data directory of every broker, and restart them one by one"
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{apply, cluster};
-
-    /// At cluster version 2, the revocation of a user's only token let JWTs with its name act as that user.
-    #[test]
-    fn the_loss_of_a_token_opens_no_user_to_jwts() {
-        let name = |user: &str| Name::new(user).unwrap();
-        let create = |user| SecurityCommand::CreateUser { name: name(user), roles: [].into(), verifiers: Vec::new() };
-        let token = |id, user, now_ms| {
-            let (roles, description) = ([].into(), String::new());
-            let token = Token { user: name(user), hash: [7; 32], roles, expires_ms: now_ms + 9, description };
-            SecurityCommand::CreateToken { id, token, now_ms }
-        };
-        for cluster_version in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
-            let mut state = cluster(cluster_version);
-            // Ana's token has expired when Bob gets his.
-            for command in [create("ana"), create("bob"), token(1, "ana", 1), token(2, "bob", 100)] {
-                let command = closed_to_jwts(&state, command).unwrap();
-                apply(&mut state, &MetadataCommand::Security(command));
-            }
-            assert!(state.security().jwt_namesakes().is_empty());
-            let revoked = closed_to_jwts(&state, SecurityCommand::DeleteToken { id: 2 });
-            assert_eq!(revoked.is_ok(), cluster_version == ClusterVersion::THIRD);
-        }
-    }
 }

@@ -7,8 +7,7 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::scram::Mechanism;
-use tidelog_raft::metadata::ClusterVersion;
-use tidelog_raft::metadata::security::{SecurityCommand, UserChange};
+use tidelog_raft::metadata::security::SecurityCommand;
 use tokio::time::timeout;
 
 use super::change;
@@ -64,18 +63,14 @@ async fn next(requests: &mut CallStream<v1::LoginRequest>) -> Result<v1::LoginRe
         .ok_or_else(|| invalid_request("a login has two requests", None))
 }
 
-/// Ends the caller's session on all brokers. Below cluster version 3, the user's other sessions end with it.
+/// Ends the caller's session on all brokers.
 pub async fn log_out(node: &Node, access: Access) -> Result<(), CallError> {
     let Identity::User { name, credential: Credential::Session { expires_ms, .. }, .. } = access.identity().clone()
     else {
         return Ok(());
     };
     let permit = access.about(&"Logout").credentials_of(Some(&name), super::tokens::CENTURY)?;
-    let command = if node.metadata.state().borrow().cluster_version() >= Some(ClusterVersion::THIRD) {
-        SecurityCommand::EndSession { name, expires_ms, now_ms: super::tokens::expired_by_ms(node) }
-    } else {
-        SecurityCommand::AlterUser(UserChange { end_sessions: true, ..UserChange::new(name) })
-    };
+    let command = SecurityCommand::EndSession { name, expires_ms, now_ms: super::tokens::expired_by_ms(node) };
     change::apply(node, &permit, command).await.map(drop)
 }
 

@@ -1,8 +1,7 @@
 //! Finds settings that still work but should be changed, for `tidelog cluster health`.
 
-use tidelog_proto::security::{AccessMode, Effect, Name, Operation, Resource};
-use tidelog_raft::metadata::security::{Roles, Security};
-use tidelog_raft::metadata::{ClusterVersion, MetadataState, Queue, Topic};
+use tidelog_proto::security::{AccessMode, Operation, Resource};
+use tidelog_raft::metadata::{MetadataState, Queue, Topic};
 
 use crate::access::Access;
 use crate::clock::{after, now_ms};
@@ -20,11 +19,9 @@ const CLOCK_SKEW_MS: i64 = 60_000;
 pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     let state = node.metadata.state().borrow().clone();
     let security = state.security();
-    let upgrade =
-        if state.cluster_version() < Some(ClusterVersion::THIRD) { "tidelog cluster upgrade, then " } else { "" };
     let mut warnings = Vec::new();
     if security.mode != AccessMode::Open {
-        let remedy = format!("for each, run: {upgrade}tidelog queue alter QUEUE --owner USER");
+        let remedy = "for each, run: tidelog queue alter QUEUE --owner USER";
         // A topic with `queue_hold_max_ms` has consented to the holds within it.
         let is_unlimited = |topic: &Topic| node.defaults().settings(&topic.configs).queue_hold_max_ms.is_none();
         let holds_unasked = |queue: &Queue| {
@@ -44,16 +41,10 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
             )
         }));
     }
-    if node.config.accepts_unprefixed_jwts() && !upgrade.is_empty() {
-        warnings.push(format!(
-            "a JWT with the name of a user that has a password, token or certificate is refused; to link them, run: \
-             {upgrade}tidelog user alter NAME --add-jwt SUBJECT"
-        ));
-    }
     let sees_users = access.may(Operation::Describe, Resource::Security);
     let namesakes = security.jwt_namesakes().iter().filter(|_| node.config.accepts_unprefixed_jwts());
     warnings.extend(listed(namesakes.map(|name| (name.as_str(), sees_users))).map(|names| {
-        let remedy = format!("for each, run: {upgrade}tidelog user alter NAME --add-jwt SUBJECT");
+        let remedy = "for each, run: tidelog user alter NAME --add-jwt SUBJECT";
         format!("JWTs stand for users by their name alone ({names}); {remedy}")
     }));
     let latest_ms = after(now_ms(), node.config.token_lifetime_max);
@@ -62,14 +53,6 @@ pub(super) fn list(node: &Node, access: &Access) -> Vec<String> {
     warnings.extend(listed(outlasting.iter().map(|id| (id.as_str(), sees_users))).map(|ids| {
         format!("tokens last longer than token_lifetime_max_ms ({ids}); replace each, and run: tidelog token revoke ID")
     }));
-    if state.cluster_version() < Some(ClusterVersion::FIFTH) {
-        warnings.extend(listed(readers_of_secrets(security).map(|name| (name.as_str(), sees_users))).map(|names| {
-            format!(
-                "after tidelog cluster upgrade, `read` on `security` allows exporting password verifiers and token hashes \
-                 ({names}); withdraw it from all but the user of a standby"
-            )
-        }));
-    }
     if sees_users {
         warnings.extend(node.plane.listeners.rules_warnings());
     }
@@ -135,13 +118,4 @@ fn listed<'a>(names: impl Iterator<Item = (&'a str, bool)>) -> Option<String> {
         (named, more) if named.is_empty() => Some(format!("{more} in all")),
         (named, more) => Some(format!("{named} and {more} more")),
     }
-}
-
-/// Lists the users that may read the secrets of all users without being able to change them.
-fn readers_of_secrets(security: &Security) -> impl Iterator<Item = &Name> {
-    let may = |name, operation| {
-        let decision = security.decide(name, &Roles::Own, operation, Resource::Security);
-        decision.is_some_and(|decision| decision.rule.effect == Effect::Allow)
-    };
-    security.users.keys().filter(move |name| may(name, Operation::Read) && !may(name, Operation::Alter))
 }

@@ -14,7 +14,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tidelog_log::LogConfig;
 use tidelog_proto::ids::{Offset, TopicId};
-use tidelog_raft::metadata::{ClusterVersion, Grace, MetadataCommand, MetadataState, Retention, TopicSettings};
+use tidelog_raft::metadata::{Grace, MetadataCommand, MetadataState, Retention, TopicSettings};
 use tidelog_raft::{Group, Hold, ReplicatedLog as _, RunningTime};
 
 use super::monitor::tick;
@@ -76,7 +76,7 @@ pub(super) fn seal_after_ms(node: &Node, group: &Group, settings: &TopicSettings
 /// note, so it counts as having had no limits.
 fn noted(metadata: &MetadataState, topic_id: TopicId) -> Option<Retention> {
     let stored = metadata.tier().topic(topic_id)?;
-    let is_restored = stored.origin.is_some() && metadata.cluster_version() >= Some(ClusterVersion::FIFTH);
+    let is_restored = stored.origin.is_some();
     stored.retention.or(is_restored.then_some(Retention { ms: None, bytes: None, grace: None }))
 }
 
@@ -94,10 +94,7 @@ async fn note_all(node: &Node) {
     let metadata = node.metadata.state().borrow().clone();
     let defaults = node.defaults();
     let Some(now) = node.clock().running() else { return };
-    if metadata.cluster_version() < Some(ClusterVersion::FIFTH)
-        || !defaults.is_confirmed
-        || !defaults.follows(&metadata)
-    {
+    if !defaults.is_confirmed || !defaults.follows(&metadata) {
         return;
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tidelog_log::ReadError;
 use tidelog_proto::ids::{LeaderEpoch, Offset, PartitionId, RaftIndex};
-use tidelog_raft::metadata::{ClusterVersion, Grace, Home};
+use tidelog_raft::metadata::{Grace, Home};
 use tidelog_raft::queues::{PartitionQueues, QueueNumber};
 use tidelog_raft::tier::{Manifest, ManifestName, NewObject, ObjectName, Row, TierEntry, TierState};
 use tidelog_raft::{ProduceError, ReplicatedLog as _, blocking};
@@ -585,7 +585,7 @@ impl Leader<'_> {
     async fn protect(&mut self) -> Result<Protected, RoundError> {
         // The previous leader may have applied a shorter retention, whose grace period this broker's metadata still
         // lacks.
-        if !self.has_caught_up && self.node.metadata.state().borrow().cluster_version() >= Some(ClusterVersion::FIFTH) {
+        if !self.has_caught_up {
             let caught_up = timeout(COMMIT_TIMEOUT, catch_up(self.node)).await;
             caught_up.ok().and_then(Result::ok).ok_or(RoundError::NoMetadata)?;
             self.has_caught_up = true;

@@ -4,7 +4,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, StoreId};
+use tidelog_raft::metadata::{MetadataCommand, StoreId};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::monitor::RETRY;
@@ -24,7 +24,7 @@ const START_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Waits briefly for the first report, so that a topic can be tiered as soon as the brokers are ready.
 pub(crate) async fn await_report(node: &Node) {
     let mut metadata = node.metadata.state();
-    if node.config.tier_url.is_some() && metadata.borrow().cluster_version() >= Some(ClusterVersion::FOURTH) {
+    if node.config.tier_url.is_some() {
         let reported = metadata.wait_for(|metadata| metadata.tier().stores.contains_key(&node.config.node_id));
         drop(timeout(START_DELAY_MAX, reported).await);
     }
@@ -32,8 +32,6 @@ pub(crate) async fn await_report(node: &Node) {
 
 pub(super) async fn run(node: &Node) {
     let mut metadata = node.metadata.state();
-    // The waits cannot fail, because the node holds the sender.
-    drop(metadata.wait_for(|metadata| metadata.cluster_version() >= Some(ClusterVersion::FOURTH)).await);
     node.outage_history.note_store(node.outage_history.is_store_down(), Instant::now());
     loop {
         let is_needed = metadata.borrow().tier().store_id.is_some();

@@ -134,7 +134,6 @@ pub async fn apply_outcome(
     let id = transactional_id(&request.transactional_id)?;
     let partitions: Vec<_> = request.participants.iter().map(participant).collect::<Result<_, _>>()?;
     let (producer_id, number) = (ProducerId::new(request.producer_id), TransactionNumber(request.number));
-    node.plane.check_third_version("a transaction")?;
     let end = End { producer_id, number, outcome: Outcome::of(request.commit) };
     Ok(peer::ApplyOutcomeResponse { applied: apply_to_all(node, service, &id, end, &partitions).await })
 }

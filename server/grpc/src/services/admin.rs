@@ -66,18 +66,18 @@ admin_calls! {
     describe_configs(DescribeConfigsRequest) -> DescribeConfigsResponse =
         serve(topics::describe_configs::describe_configs);
     describe_cluster_configs(DescribeClusterConfigsRequest) -> DescribeClusterConfigsResponse =
-        serve(brokers::cluster_configs::describe);
+        serve_while_blocked(brokers::cluster_configs::describe);
     alter_cluster_configs(AlterClusterConfigsRequest) -> AlterClusterConfigsResponse =
         serve(brokers::cluster_configs::alter);
     describe_cluster(DescribeClusterRequest) -> DescribeClusterResponse =
-        serve(brokers::describe::describe_cluster);
+        serve_while_blocked(brokers::describe::describe_cluster);
     describe_broker(DescribeBrokerRequest) -> DescribeBrokerResponse =
-        serve(brokers::describe::describe_broker);
+        serve_while_blocked(brokers::describe::describe_broker);
     transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse = serve(transfer_leadership);
     assign_replicas(AssignReplicasRequest) -> AssignReplicasResponse = serve(replicas::assign::assign_replicas);
     set_replication_factor(SetReplicationFactorRequest) -> SetReplicationFactorResponse =
         serve(replicas::replication_factor::set);
-    replace_broker(ReplaceBrokerRequest) -> ReplaceBrokerResponse = serve(brokers::replace::replace_broker);
+    replace_broker(ReplaceBrokerRequest) -> ReplaceBrokerResponse = serve_while_blocked(brokers::replace::replace_broker);
     remove_broker(RemoveBrokerRequest) -> RemoveBrokerResponse = serve(brokers::remove::remove_broker);
     spread_replicas(SpreadReplicasRequest) -> SpreadReplicasResponse = serve(replicas::assign::spread_replicas);
     // Served before the broker has joined its cluster, because joining may be impossible until the partition is

@@ -50,7 +50,7 @@ macro_rules! security_calls {
             }
 
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                self.node.joined().await;
+                wait_for_broker(&self.node, stringify!($call)).await?;
                 let access = access_of(&self.node.plane.gate, &request).about(request.get_ref());
                 respond($module::$call(&self.node, access, request.into_inner()).await)
             })*
@@ -76,6 +76,26 @@ security_calls! {
     set_access(SetAccessRequest) -> SecurityChanged = settings;
     describe_access(DescribeAccessRequest) -> DescribeAccessResponse = settings;
     set_quota(SetQuotaRequest) -> SecurityChanged = settings;
+}
+
+/// Waits until the broker can answer a call. While it waits to raise the cluster version, it answers only the calls with
+/// which an operator withdraws a right or replaces a broker. Below version 3, a call that removes a credential could open
+/// its user to JWTs.
+async fn wait_for_broker(node: &Node, call: &str) -> Result<(), Status> {
+    const SERVED_WHILE_BLOCKED: [&str; 8] = [
+        "describe_caller",
+        "list_users",
+        "list_roles",
+        "list_tokens",
+        "change_rules",
+        "check_access",
+        "describe_access",
+        "create_join_token",
+    ];
+    match node.joined_or_blocked().await {
+        Err(refusal) if !SERVED_WHILE_BLOCKED.contains(&call) => Err(status(refusal)),
+        _ => Ok(()),
+    }
 }
 
 async fn create_join_token(

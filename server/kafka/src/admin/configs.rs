@@ -12,7 +12,7 @@ use tidelog_broker::queues::share;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_raft::metadata::{ClusterVersion, KafkaConfig, KafkaValues, Topic, TopicConfigKey};
+use tidelog_raft::metadata::{KafkaConfig, KafkaValues, Topic, TopicConfigKey};
 use tokio::time::{Instant, timeout_at};
 
 use super::items::{distinct, serve_each};
@@ -35,12 +35,6 @@ type Changes = Result<Vec<v1::ConfigChange>, Failure>;
 
 /// The new values of a group's configs; `None` resets one.
 type GroupChanges<'a> = Result<BTreeMap<&'a str, Option<&'a str>>, Failure>;
-
-/// Converts a change of a topic's config.
-pub(super) fn changes(call: &Call, topic: &str, name: &str, value: Option<&str>) -> Changes {
-    let version = call.node.metadata.state().borrow().cluster_version().unwrap_or(ClusterVersion::FIRST);
-    topic_configs::changes(version, topic, name, value)
-}
 
 /// Returns a topic as it is now, without checking a permission.
 fn current(call: &Call, topic: &str) -> Option<Arc<Topic>> {
@@ -175,7 +169,7 @@ pub(super) async fn replace(call: &Call, request: alter_configs::Request) -> alt
 fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Changes {
     let (topic, mut changes) = (&asked.resource_name, Vec::new());
     for config in &asked.configs {
-        changes.extend(self::changes(call, topic, &config.name, config.value.as_deref())?);
+        changes.extend(topic_configs::changes(topic, &config.name, config.value.as_deref())?);
     }
     let shared = TopicConfigKey::shared_with_kafka().map(|(key, _)| key.as_str());
     for name in shared.chain(KafkaConfig::all().map(KafkaConfig::name)) {
@@ -183,7 +177,7 @@ fn replacement(call: &Call, asked: &alter_configs::AlterConfigsResource) -> Chan
         if name == tiering::ENABLE && current(call, topic).is_some_and(|topic| topic.configs.is_tiered()) {
             continue;
         }
-        let reset = self::changes(call, topic, name, None)?.pop();
+        let reset = topic_configs::changes(topic, name, None)?.pop();
         changes.extend(reset.filter(|reset| changes.iter().all(|change| change.key != reset.key)));
     }
     Ok(changes)
@@ -235,7 +229,7 @@ fn operation(call: &Call, topic: &str, config: &incremental_alter_configs::Alter
         }
         _ => return Err(Failure::new(ErrorCode::InvalidConfig, "the config is not a list")),
     };
-    changes(call, topic, &config.name, value.as_deref())
+    topic_configs::changes(topic, &config.name, value.as_deref())
 }
 
 /// Returns what to change in a resource, or else its result, which is a success if there is nothing to change.

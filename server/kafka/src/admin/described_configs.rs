@@ -6,12 +6,9 @@ use tidelog_broker::queues::share::configs::InForce;
 use tidelog_broker::replicas::Node;
 use tidelog_proto::api::v1;
 use tidelog_proto::security::AccessMode;
-use tidelog_raft::metadata::{
-    ClusterVersion, ConfigKind, KafkaConfig, KafkaValues, Topic, TopicConfigKey, TopicConfigs,
-};
+use tidelog_raft::metadata::{ConfigKind, KafkaConfig, KafkaValues, Topic, TopicConfigKey, TopicConfigs};
 
 use super::tiering;
-use super::topic_configs::is_replaced;
 use crate::codec::describe_configs::DescribeConfigsResourceResult as Described;
 use crate::metadata::KAFKA_RELEASE;
 
@@ -37,16 +34,12 @@ pub(super) fn of_topic(node: &Node, topic: &Topic) -> Vec<Described> {
     let replicas = topic.replicas_each();
     let can_tier = tiering::is_available(node, Some(topic));
 
-    // Each name is listed once: a config that is only stored keeps its name until its successor replaces it.
-    let version = node.metadata.state().borrow().cluster_version().unwrap_or(ClusterVersion::FIRST);
-    let only_stored = KafkaConfig::all().filter(|config| !is_replaced(*config, version));
-    let waiting: Vec<_> = only_stored.clone().filter_map(KafkaConfig::successor).collect();
+    // Each name is listed once: a config that was only stored has given its name to its successor.
+    let only_stored = KafkaConfig::all().filter(|config| config.successor().is_none());
 
     // Old tools send back all that they have read, which the cluster must be able to store.
     let needs_store = |key| matches!(key, TopicConfigKey::TierKeepDeletedMs | TopicConfigKey::TierSkipDamagedCopy);
-    let is_listed = |key: TopicConfigKey| {
-        !tiering::has_kafka_name(key) && !waiting.contains(&key) && (can_tier || !needs_store(key))
-    };
+    let is_listed = |key: TopicConfigKey| !tiering::has_kafka_name(key) && (can_tier || !needs_store(key));
     let own = topic.configs.describe(&defaults.topic).filter(|config| is_listed(config.key)).map(|config| {
         let key = config.key;
         if let Some(kafka) = key.kafka() {

@@ -16,7 +16,7 @@ use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::RaftIndex;
 use tidelog_proto::security::Name;
 use tidelog_raft::metadata::security::{Security, SecurityCommand, User};
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState};
+use tidelog_raft::metadata::{MetadataCommand, MetadataState};
 
 use crate::failure::Failure;
 
@@ -57,10 +57,6 @@ pub(super) fn steps(
     command: SecurityCommand,
 ) -> Result<Vec<SecurityCommand>, Failure> {
     let state = node.metadata.state().borrow().clone();
-    // Below cluster version 3, every JWT with its name would stand for a user without credentials.
-    if state.cluster_version() < Some(ClusterVersion::THIRD) {
-        return Ok(vec![command]);
-    }
     let Some(user) = security.users.get(name) else {
         check_no_jwt_has(node, name)?;
         let create = SecurityCommand::CreateUser { name: name.clone(), roles: BTreeSet::new(), verifiers: Vec::new() };

@@ -12,7 +12,6 @@ const LIKE_RETENTION: &str = "-2";
 /// Checks whether the configs take effect for a topic; `None` stands for a new one.
 pub(super) fn is_available(node: &Node, topic: Option<&Topic>) -> bool {
     let state = node.metadata.state().borrow().clone();
-    // Brokers report their stores only from cluster version 4 on.
     let shared = state.tier().shared_store(state.brokers().map(|(id, _)| id));
     matches!(shared, Ok(Some(_))) || topic.is_some_and(|topic| state.tier().topic(topic.id).is_some())
 }

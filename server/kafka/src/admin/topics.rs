@@ -40,7 +40,7 @@ fn new_topic(call: &Call, topic: &create_topics::CreatableTopic) -> Result<(v1::
     let assigned = assignments(topic);
     let mut changes = Vec::new();
     for config in &topic.configs {
-        changes.extend(configs::changes(call, &topic.name, &config.name, config.value.as_deref())?);
+        changes.extend(super::topic_configs::changes(&topic.name, &config.name, config.value.as_deref())?);
     }
     if tiering::is_available(&call.node, None) {
         tiering::translate(&mut changes);

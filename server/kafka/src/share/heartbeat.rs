@@ -9,7 +9,7 @@ use tidelog_broker::access::permit::Permit;
 use tidelog_broker::consumer_groups::Groups;
 use tidelog_broker::consumer_groups::classic::Refusal;
 use tidelog_broker::consumer_groups::share::Subscriber;
-use tidelog_broker::queues::share::{check_version, configs, lifecycle};
+use tidelog_broker::queues::share::{configs, lifecycle};
 use tidelog_proto::api::TopicSelector;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::{GroupId, MemberId};
@@ -39,7 +39,6 @@ pub(crate) async fn coordinator<P: Permission<Target = GroupId>>(
     call: &Call,
     name: &str,
 ) -> Result<(Arc<Groups>, Permit<P>), Failure> {
-    check_version(&call.node)?;
     let (groups, permit) = permitted::<P>(call, name).await?;
     if groups.is_consumer_group(permit.target()) {
         return Err(Failure::new(ErrorCode::GroupIdNotFound, format!("{name} is a consumer group, not a share group")));

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_broker::access::permission::ReadGroup;
 use tidelog_broker::consumer_groups::offsets::group_id;
-use tidelog_broker::queues::share::check_version;
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
@@ -136,7 +135,6 @@ pub(crate) async fn acknowledge(call: &Call, request: share_acknowledge::Request
 
 async fn serve(call: &Call, asked: Asked, mut fetch: Option<Fetch<'_>>) -> Result<Response, Failure> {
     let permit = call.access.permit::<ReadGroup>(group_id(&asked.group_id.unwrap_or_default())?)?;
-    check_version(&call.node)?;
     let member = MemberId::new(asked.member_id.unwrap_or_default());
     let member = member.map_err(|error| Failure::new(ErrorCode::InvalidRequest, format!("member ID: {error}")))?;
     let key = SessionKey { group: permit.target().clone(), member, user: call.access.identity().user().cloned() };

@@ -7,7 +7,6 @@ use tidelog_broker::security::change::catch_up;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{Operation, Resource};
-use tidelog_raft::metadata::{ClusterVersion, MetadataError};
 
 pub(super) async fn export_logins(
     node: &Node,
@@ -28,11 +27,6 @@ pub(super) async fn export_logins(
 
     let state = node.metadata.state().borrow().clone();
     let security = state.security();
-    // Earlier releases have accepted the rule without any effect, so only the upgrade gives it this power.
-    let needs = ClusterVersion::FIFTH;
-    if let Some(current) = state.cluster_version().filter(|current| *current < needs) {
-        return Err(v1::Error::from(&MetadataError::NeedsClusterVersion { current, needs }));
-    }
     if !security.users.is_empty() && !access.is_encrypted() {
         return Err(v1::Error::new(ErrorCode::ClusterAuthorizationFailed, "logins are exported only over TLS"));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tidelog_kafka::admin::topic_configs::change;
 use tidelog_kafka::codec::describe_configs::{self, DescribeConfigsResourceResult as Described};
 use tidelog_proto::ids::TopicName;
-use tidelog_raft::metadata::{ClusterVersion, TOPIC_BATCH_BYTES_MAX, TopicConfigError, TopicConfigs, canonical_config};
+use tidelog_raft::metadata::{KafkaConfig, TOPIC_BATCH_BYTES_MAX, TopicConfigError, TopicConfigs, canonical_config};
 
 use super::error::{SourceError, check};
 use super::{ITEMS_MAX, Source};
@@ -42,7 +42,11 @@ const DECISIVE: [&str; 11] = [
 const TIMESTAMP_LIMITS: [&str; 2] = ["message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"];
 
 /// The prefixes of the configs that depend on the source's brokers and object store, and so are not copied.
-const LEFT_OUT: [&str; 4] = ["local.retention.", "min.insync.replicas", "remote.", "tier"];
+const LEFT_OUT: [&str; 6] =
+    ["follower.replication.", "leader.replication.", "local.retention.", "min.insync.replicas", "remote.", "tier"];
+
+/// The configs that an application may rely on, and that Tidelog would store without their effect.
+const ONLY_STORED: [&str; 2] = ["errors.deadletterqueue.group.enable", "max.decompressed.message.bytes"];
 
 /// Why the configs of a topic are not copied.
 #[derive(Debug, thiserror::Error)]
@@ -141,8 +145,9 @@ fn converted(
 
     let mut configs = TopicConfigs::default();
     for (name, value) in wanted_values(described) {
-        let failure = match change(ClusterVersion::FOURTH, topic, name, Some(value)) {
+        let failure = match change(topic, name, Some(value)) {
             Ok(None) => continue,
+            Ok(Some(_)) if is_only_stored(name, value) => None,
             Ok(Some(own)) => {
                 let own = canonical_config(own.key, own.value);
                 let Err(error) = configs.set(&own.key, own.value.as_deref()) else { continue };
@@ -156,6 +161,11 @@ fn converted(
         differs(format!("{name} has no equivalent here, and is not copied"), "check that no application needs it");
     }
     Ok(configs)
+}
+
+/// Checks whether a value asks for an effect that Tidelog lacks.
+fn is_only_stored(name: &str, value: &str) -> bool {
+    ONLY_STORED.contains(&name) && KafkaConfig::from_name(name).is_some_and(|config| config.default_value() != value)
 }
 
 /// Returns the values to copy, by their names in Kafka.

@@ -95,7 +95,6 @@ pub(super) async fn receive(mut call: Call<'_>) -> Result<Reply> {
     let mut permit = rights.full()?.permit::<ReadGroup>(queue_name(&call.names[0])?)?;
     let (queue, topic) = cluster.queue(&permit).await?;
     let mut of_topic = on_topic::<ReadTopic>(rights.full()?, &topic.name)?;
-    cluster.check_version("receiving over HTTP")?;
     rights.admit(Rate::FetchBytes, 0).await?;
     if !cluster.encoded.has_room_for_jobs() {
         return Err(no_room());
@@ -132,7 +131,6 @@ pub(super) async fn settle(mut call: Call<'_>) -> Result<Reply> {
     let permit = call.rights.full()?.permit::<ReadGroup>(queue_name(&receipt.queue)?)?;
     let (queue, topic) = cluster.queue_with(&permit, receipt.partition, Some(receipt.queue_number)).await?;
     let of_topic = on_topic::<ReadTopic>(call.rights.full()?, &topic.name)?;
-    cluster.check_version("settling over HTTP")?;
     let is_ours = queue.number.get() == receipt.queue_number && receipt.member.starts_with(MEMBER);
     ensure!(is_ours, 409, InvalidRecordState, "the receipt belongs to an earlier queue of this name");
 

@@ -233,14 +233,13 @@ pub(super) fn has_lines(call: &Call<'_>) -> bool {
     media_type.split(['/', ';']).nth(1).is_some_and(|subtype| LINES.contains(&subtype.trim().trim_start_matches("x-")))
 }
 
-/// Returns the header `Idempotency-Key`. Before cluster version 4, it is ignored, as older brokers do: some senders add
-/// it by themselves, and must keep working during an upgrade.
+/// Returns the header `Idempotency-Key`.
 pub(super) fn idempotency_key<'a>(call: &Call<'a>) -> Option<&'a [u8]> {
     let key = match call.head.headers.get("idempotency-key")?.as_bytes() {
         [b'"', quoted @ .., b'"'] => quoted,
         plain => plain,
     };
-    (!key.is_empty() && call.api.cluster.node().plane.has_fourth_version()).then_some(key)
+    (!key.is_empty()).then_some(key)
 }
 
 /// Returns the request headers that `lists` name. A name that ends with `*` stands for all with that start, except for

@@ -129,7 +129,7 @@ impl Cluster {
     fn check_tombstones(&self, range: &mut Range, resumed: Option<&Cursor>, bounds: &[Bounds]) {
         let node = self.node();
         let settings = node.defaults().settings(&range.topic.configs);
-        if range.is_empty() || !settings.cleanup_policy.compacts() || !node.plane.has_fourth_version() {
+        if range.is_empty() || !settings.cleanup_policy.compacts() {
             return;
         }
 

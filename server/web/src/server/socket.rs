@@ -348,10 +348,7 @@ impl Session<'_> {
     }
 
     async fn publish(&mut self, id: &str, rights: &Rights, topic: &str, record: &str, key: Option<&str>) -> Result<()> {
-        if let Some(key) = key {
-            ensure!(!key.is_empty(), "idempotency_key is empty");
-            self.api.cluster.check_fourth_version("idempotency_key")?;
-        }
+        ensure!(key != Some(""), "idempotency_key is empty");
         // Idempotent and other writes reach the leader by different paths. Before a switch between them, all earlier
         // writes must be answered, to keep the order.
         if key.is_some() == self.idempotent.is_empty() {

@@ -101,7 +101,6 @@ impl Presence {
             keys.iter().all(|key| key.len() <= KEY_BYTES_MAX),
             "with presence, a key has at most {KEY_BYTES_MAX} bytes"
         );
-        self.cluster.check_version("presence")?;
         self.open().await?;
 
         if let Some(subject) = subject {
@@ -114,7 +113,6 @@ impl Presence {
 
     /// Revokes the tickets that an issuer has made for a subject. Returns once this broker refuses them.
     pub(crate) async fn revoke(&self, issuer: &str, subject: &str) -> Result<()> {
-        self.cluster.check_fourth_version("revoking tickets")?;
         self.open().await?;
         let key = self.revocations.new_key(issuer, subject, self.cluster.node().clock().now_ms())?;
         self.write(&[(key, true)]).await
@@ -122,7 +120,7 @@ impl Presence {
 
     /// Waits until the broker knows the revocations from before its start.
     pub(crate) async fn load_revocations(&self) -> Result<()> {
-        if self.ready.get().is_some() || !self.exists() || !self.cluster.node().plane.has_fourth_version() {
+        if self.ready.get().is_some() || !self.exists() {
             return Ok(());
         }
         Box::pin(self.catch_up()).await.map_err(|failure| failure.at(&"this broker cannot read the revoked tickets"))

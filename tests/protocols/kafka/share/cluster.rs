@@ -1,13 +1,10 @@
-//! Changes of the leader, and of the cluster version.
+//! Changes of the leader.
 
 use tidelog_client::BrokerId;
-use tidelog_kafka::codec::{Api as _, api_versions, share_fetch};
-use tidelog_raft::metadata::ClusterVersion;
-use tidelog_testkit::memory_dir;
+use tidelog_kafka::codec::share_fetch;
 
 use super::worker::*;
-use crate::amqp::cluster::format_cluster;
-use crate::brokers::{start_cluster, start_cluster_in};
+use crate::brokers::start_cluster;
 use crate::kafka::client::{Client, create, errors, fetch};
 use crate::kafka::groups::find;
 use crate::users::until;
@@ -65,28 +62,6 @@ async fn a_transfer_answers_a_waiting_fetch_and_repeats_no_accepted_record() {
     let queue = native(cluster.broker(1).unwrap()).await.queue("g").open().await.unwrap();
     queue.delete().await.unwrap();
     until("the queue is gone", async || progress(&mut coordinator).await == [(1, -1)]).await;
-    cluster.stop().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn share_groups_wait_for_the_cluster_upgrade() {
-    let dir = memory_dir();
-    format_cluster(dir.path(), ClusterVersion::THIRD).await;
-    let cluster = start_cluster_in(dir.path(), 1, &[]).await;
-    let broker = cluster.broker(1).unwrap();
-    let mut client = Client::of(broker).await;
-    find(&mut client).await;
-    for (version, expected) in [(3, &[35][..]), (4, &OK)] {
-        let listed = client.call(api_versions::Request::default()).await;
-        assert_eq!(listed.finalized_features_epoch, version);
-        assert_eq!(listed.api_keys.iter().any(|api| api.api_key == share_fetch::Request::KEY), version == 4);
-        assert_eq!(listed.finalized_features.iter().any(|it| it.name == "share.version"), version == 4);
-        let response = client.call(beat(0, &["t"])).await;
-        assert_eq!(errors(&response), expected);
-        assert!(response.error_message.is_none_or(|message| message.contains("tidelog cluster upgrade")));
-        assert_eq!(errors(&client.call(configure(&[("share.auto.offset.reset", "earliest")])).await), expected);
-        native(broker).await.admin().upgrade_cluster().await.unwrap();
-    }
     cluster.stop().await.unwrap();
 }
 

@@ -1,20 +1,14 @@
 //! Requests that are stale, late or too large get a typed error, and no reader waits for them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_client::{Acks, AppendError, Client, Offset, RecordRef, TransactionError};
-use tidelog_log::environment::RealEnvironment;
+use tidelog_client::{Acks, Client, TransactionError};
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::BrokerId;
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand};
-use tidelog_raft::{Host, HostConfig};
-use tidelog_testkit::memory_dir;
 
 use super::plain::{Plain, batch, code};
-use super::steps::{HOUR, begin, committed, producer, record, stable, uncommitted, until};
-use crate::brokers::start_cluster_in;
-use crate::running::{Running, create, send};
+use super::steps::{HOUR, begin, committed, record, stable, uncommitted, until};
+use crate::running::{Running, send};
 
 fn name(error: &TransactionError) -> &'static str {
     error.broker_error().and_then(tidelog_client::BrokerError::code_name).unwrap_or_else(|| panic!("{error}"))
@@ -92,32 +86,4 @@ async fn a_transaction_with_five_thousand_partitions_is_aborted() {
     begin(&mut producer, [record("a", 0, "next")]).await.commit().await.unwrap();
     assert_eq!(client.admin().open_transactions_at(BrokerId::new(1)).await, Ok(Vec::new()));
     assert_eq!(committed(&client, "a").await, "next");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn transactions_and_conditional_appends_wait_for_the_cluster_upgrade() {
-    let dir = memory_dir();
-    let (environment, data) = (Arc::new(RealEnvironment::new()), dir.path().join("broker-1"));
-    std::fs::create_dir(&data).unwrap();
-    let host = Host::open(environment, &data, BrokerId::new(1), HostConfig::default()).unwrap();
-    let metadata = host.open_metadata().await.unwrap();
-    let (cluster_id, cluster_version) = (host.me().identity.cluster_id, ClusterVersion::SECOND);
-    metadata.propose(&MetadataCommand::FormatCluster { cluster_id, cluster_version }).await.unwrap();
-    metadata.close().await.unwrap();
-    drop(metadata);
-    tokio::task::spawn_blocking(move || host.shutdown()).await.unwrap().unwrap();
-
-    let cluster = start_cluster_in(dir.path(), 1, &[]).await;
-    let client = Client::connect(cluster.bootstrap()).await.unwrap();
-    create(&client, "t", 1).await;
-    let error = client.producer().transactional("p").build().await.unwrap_err();
-    assert!(!error.is_retriable() && error.to_string().contains("tidelog cluster upgrade"), "{error}");
-    let (writer, records) = (client.producer().build().await.unwrap(), [RecordRef::new().value("a")]);
-    let refused = writer.append_at("t", 0, Offset::ZERO, &records).await;
-    assert!(matches!(refused, Err(AppendError::ClusterVersion { version: 2, .. })), "{refused:?}");
-
-    client.admin().upgrade_cluster().await.unwrap();
-    writer.append_at("t", 0, Offset::ZERO, &records).await.unwrap();
-    begin(&mut producer(&client, "p").await, [record("t", 0, "b")]).await.commit().await.unwrap();
-    assert_eq!(committed(&client, "t").await, "a b");
 }

@@ -48,11 +48,11 @@ pub(super) async fn export(
 
     // An import into the same cluster shows which queues take no policies yet.
     let file = File::parse(&definitions.to_string()).map_err(|error| refusal(&error.to_string()))?;
-    let native = NativeState { cluster_version: u32::MAX, ..native_state(client, true).await? };
+    let native = native_state(client, true).await?;
     let steps = listing.plan(&file, None, &native).steps.into_iter();
     let ungoverned: BTreeSet<String> = steps.filter(|step| entrusts(&step.request)).map(|step| step.place).collect();
     // A backup that no restore would accept must fail now.
-    calls(&file, Listing::default(), &new_cluster())?;
+    calls(&file, Listing::default(), &NativeState::default())?;
 
     let topic_ids: BTreeMap<&str, TopicId> = topics.iter().map(|topic| (topic.name.as_str(), topic.id)).collect();
     for (number, queue) in definitions["queues"].as_array().into_iter().flatten().enumerate() {
@@ -124,7 +124,7 @@ impl Definitions {
 
     /// Keeps the imported queues from expiring, for as long as the future is polled.
     pub(super) async fn keep_alive(&self, connection: &Connection) -> Result<Infallible, CommandError> {
-        let mut calls = calls(&self.file, Listing::default(), &new_cluster())?;
+        let mut calls = calls(&self.file, Listing::default(), &NativeState::default())?;
         calls.retain(|call| self.queues.get(&call.place).is_some_and(|queue| queue.expires));
         if calls.is_empty() {
             return std::future::pending().await;
@@ -201,10 +201,6 @@ fn calls(file: &File, listing: Listing, native: &NativeState) -> Result<Vec<Step
         return Err(refusal(&problem));
     }
     Ok(plan.steps)
-}
-
-fn new_cluster() -> NativeState {
-    NativeState { cluster_version: u32::MAX, ..NativeState::default() }
 }
 
 /// Checks whether a call puts a queue under policies although no declaration has created its topic.

@@ -90,10 +90,6 @@ impl Planner<'_> {
         let rerouted =
             all.filter(|it| it.options().next_exchange.is_some() && before.get(&it.id) != Some(&*it.options()));
         let mut hosts: BTreeSet<_> = rerouted.map(|it| names::host(&it.virtual_host)).collect();
-        if let Err(fault) = self.check_upgraded("importing a dead-letter or alternate exchange") {
-            self.plan.obstacles.extend(hosts.first().map(|_| fault.reason().to_owned()));
-            return Vec::new();
-        }
 
         // Programs can publish to a new exchange, and declare queues under a new policy.
         let exchanges = subjects.into_iter().filter(|it| it.kind() == Kind::Exchange && !before.contains_key(&it.id));

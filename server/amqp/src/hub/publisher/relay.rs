@@ -66,7 +66,7 @@ impl Relay {
     pub(super) fn relay(self: &Arc<Self>, queue: &Declared, message: &Message) -> oneshot::Receiver<Outcome> {
         let Message { exchange, key, properties, body, delay_ms, deaths, barred_keys } = message.clone();
         let to = queue.broker();
-        let is_barred = barred_keys.is_some_and(|keys| !keys.is_empty()) && self.cluster.is_upgraded();
+        let is_barred = barred_keys.is_some_and(|keys| !keys.is_empty());
         let deaths = if is_barred { deaths | BARRED } else { deaths.min(BARRED - 1) };
         // The receiver reads a longer delay from the headers.
         let delay_ms = delay_ms.try_into().unwrap_or(u32::MAX);

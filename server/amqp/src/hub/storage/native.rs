@@ -13,7 +13,7 @@ use tidelog_broker::removal::Removal;
 use tidelog_client::ErrorCode;
 use tidelog_proto::api::v1::{self, RecordState, queues_client};
 use tidelog_proto::ids::{TopicId, TopicName};
-use tidelog_raft::metadata::{MetadataCommand, ORDINARY_BATCH_BYTES_MAX, Queue, TOPIC_BATCH_BYTES_MAX};
+use tidelog_raft::metadata::{MetadataCommand, Queue, TOPIC_BATCH_BYTES_MAX};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::errors::{PATIENCE, Retries, unavailable};
@@ -53,8 +53,6 @@ impl NativeQueues {
 
     pub(in crate::hub) async fn create_topics(&self, access: &Access, names: &[&TopicName]) -> Result<()> {
         let history_bytes = self.cluster.node().config.amqp_history_bytes.to_string();
-        let is_upgraded = self.cluster.node().plane.has_fourth_version();
-        let batch_bytes = if is_upgraded { TOPIC_BATCH_BYTES_MAX } else { ORDINARY_BATCH_BYTES_MAX };
         let new = |name: &&TopicName| v1::NewTopic {
             name: name.to_string(),
             partition_count: Some(1),
@@ -63,7 +61,7 @@ impl NativeQueues {
             configs: new_configs(
                 &[
                     &TOPIC_CONFIGS[..],
-                    &[("retention_bytes", &history_bytes), ("batch_bytes_max", &batch_bytes.to_string())],
+                    &[("retention_bytes", &history_bytes), ("batch_bytes_max", &TOPIC_BATCH_BYTES_MAX.to_string())],
                 ]
                 .concat(),
             ),

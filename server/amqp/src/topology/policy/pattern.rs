@@ -4,7 +4,6 @@
 mod exclusions;
 
 use regex::bytes::{Regex, RegexBuilder};
-use tidelog_raft::metadata::ClusterVersion;
 
 use crate::wire::fault::{Result, ensure, fault};
 
@@ -22,8 +21,6 @@ const LOOK_AROUND_HINT: &str = r", except to exclude names as in ^(?!.*\.dlq$), 
 pub(crate) struct Pattern {
     usual: Regex,
     exception: Option<Exception>,
-    /// The text that was compiled, if that is not the given one.
-    translation: Option<String>,
 }
 
 /// The effect of a leading `^(?!...)`.
@@ -49,22 +46,10 @@ impl Pattern {
         exception.map_or(&self.usual, |it| &it.remaining).is_match(name.as_bytes())
     }
 
-    /// Refuses a pattern that older brokers cannot read. They would ignore its policy.
-    pub(crate) fn check_version(&self, cluster_version: u32) -> Result<()> {
-        match &self.translation {
-            Some(translation) if cluster_version < ClusterVersion::FIFTH.get() => Err(fault!(
-                PreconditionFailed,
-                "this look-around needs cluster version 5; run: tidelog cluster upgrade, or write '{translation}'"
-            )),
-            _ => Ok(()),
-        }
-    }
-
     fn build(text: &str, ignores_case: bool) -> Result<Self> {
         Self::compile(text, ignores_case).or_else(|fault| {
             let translation = (text.len() <= BYTES_MAX).then(|| exclusions::translated(text)).flatten();
-            let compiled = translation.as_ref().and_then(|text| Self::compile(text, ignores_case).ok());
-            compiled.map(|pattern| Self { translation, ..pattern }).ok_or(fault)
+            translation.and_then(|text| Self::compile(&text, ignores_case).ok()).ok_or(fault)
         })
     }
 
@@ -83,15 +68,11 @@ impl Pattern {
         // The look-ahead ends at the first parenthesis that follows a complete expression.
         let inner = text.strip_prefix("^(?!").unwrap_or_default();
         let Some((end, _)) = inner.match_indices(')').find(|(end, _)| compile(&inner[..*end]).is_ok()) else {
-            return Ok(Self { usual: compile(text)?, exception: None, translation: None });
+            return Ok(Self { usual: compile(text)?, exception: None });
         };
         let rest = &inner[end + 1..];
         let names = compile(&format!("^(?:{})", &inner[..end]))?;
         let remaining = compile(&format!("(?:{NEVER}){rest}"))?;
-        Ok(Self {
-            usual: compile(&format!("^{rest}"))?,
-            exception: Some(Exception { names, remaining }),
-            translation: None,
-        })
+        Ok(Self { usual: compile(&format!("^{rest}"))?, exception: Some(Exception { names, remaining }) })
     }
 }

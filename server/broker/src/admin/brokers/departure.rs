@@ -2,7 +2,7 @@
 
 use tidelog_proto::api::v1;
 use tidelog_proto::ids::BrokerId;
-use tidelog_raft::metadata::{ClusterVersion, ConfigChange, MetadataCommand, MetadataState};
+use tidelog_raft::metadata::{ConfigChange, MetadataCommand, MetadataState};
 
 use crate::access::permission::AlterCluster;
 use crate::access::permit::Permit;
@@ -10,15 +10,12 @@ use crate::cluster::change;
 use crate::replicas::Node;
 use crate::replicas::defaults::Defaults;
 
-/// Returns the configs to set before `broker` leaves, or why it cannot leave. Older clusters have no configs.
+/// Returns the configs to set before `broker` leaves, or why it cannot leave.
 pub(super) fn kept_configs(
     node: &Node,
     metadata: &MetadataState,
     broker: BrokerId,
 ) -> Result<Vec<ConfigChange>, v1::Error> {
-    if metadata.cluster_version() < Some(ClusterVersion::FOURTH) {
-        return Ok(Vec::new());
-    }
     Defaults::at(node, metadata).kept_by(broker)
 }
 

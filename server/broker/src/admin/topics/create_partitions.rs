@@ -65,15 +65,8 @@ async fn create(
     let count = usize::try_from(wanted).unwrap_or(usize::MAX);
     MetadataLimit::PartitionsPerTopic.check(count).map_err(|passed| v1::Error::from(&passed))?;
     let loads = node.metadata.state().borrow().broker_loads_of([&topic]);
-    let factor = topic.replication_factor_in(node.metadata.state().borrow().cluster_version());
-    let assignments = assignments(node, loads, assigned, more, factor)?;
+    let assignments = assignments(node, loads, assigned, more, topic.replicas_each())?;
     let command =
         MetadataCommand::CreatePartitions { topic_id: topic.id, first_partition: PartitionId::new(has), assignments };
-    change::apply(node, &permit, &command, validate_only).await?;
-    if !validate_only && topic.replicas_wanted.is_none() && topic.replicas_each() > factor {
-        // Below cluster version 5, the new partitions start with fewer replicas than the older ones have. Register
-        // the topic, so that the missing replicas are added later.
-        node.growing_topics.lock().add(topic.id, topic.replicas_each());
-    }
-    Ok(())
+    change::apply(node, &permit, &command, validate_only).await
 }

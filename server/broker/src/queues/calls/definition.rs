@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use tidelog_proto::api::{self, TopicSelector, v1};
 use tidelog_proto::error_code::{ErrorCode, ExtendedErrorCode};
-use tidelog_proto::filter::Filter;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{Offset, TopicId, TopicName};
 use tidelog_proto::queue::{DLQ_QUEUE, DLQ_SUFFIX};
 use tidelog_raft::metadata::{
-    ClusterVersion, ConfigValue, MetadataCommand, MetadataOutcome, MetadataState, PutQueue, QUEUE_CONFIGS, Queue,
-    QueueConfigKey, QueueConfigs, Topic, TopicConfigKey, canonical_queue_config, dead_letter_configs,
+    ConfigValue, MetadataCommand, MetadataOutcome, MetadataState, PutQueue, QUEUE_CONFIGS, Queue, QueueConfigKey,
+    QueueConfigs, Topic, TopicConfigKey, canonical_queue_config, dead_letter_configs,
 };
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -130,7 +129,6 @@ pub async fn put_queue(
     holds::authorize(node, &state, access, &command, &topic)?;
     authorize_refusal(&state, access, &command, &topic)?;
     authorize_share_group(&state, access, &command)?;
-    check_filter_version(&state, &command)?;
     // Validate first, so that a request with invalid configs does not leave a dead-letter topic behind.
     state.validate(&MetadataCommand::PutQueue(command.clone())).map_err(|error| v1::Error::from(&error))?;
     if created {
@@ -176,28 +174,9 @@ fn new_dead_letter_topic(
         Some(None) if name.as_str().ends_with(DLQ_SUFFIX) => {
             return refused(format!("{name} is a queue of dead letters, and has none of its own"));
         }
-        Some(None) if state.cluster_version() < Some(ClusterVersion::THIRD) => {
-            let message = "to attach a dead-letter topic needs cluster version 3; run: tidelog cluster upgrade";
-            return Err(v1::Error::new(ErrorCode::UnsupportedVersion, message));
-        }
         Some(None) => {}
     }
     Ok(Some(wanted).filter(|wanted| !wanted.is_empty()))
-}
-
-/// Refuses a new filter that a broker of cluster version 3 would reject when it applies the command.
-fn check_filter_version(state: &MetadataState, command: &PutQueue) -> Result<(), v1::Error> {
-    let is_stored =
-        |text| state.queue(&command.name).is_some_and(|queue| queue.configs.iter().any(|it| it == ("filter", text)));
-    let mut filters = command.configs.iter().filter(|it| it.key == "filter").filter_map(|it| it.value.as_deref());
-    if state.cluster_version() < Some(ClusterVersion::FOURTH)
-        && filters.any(|text| !is_stored(text) && text.parse().is_ok_and(|it: Filter| it.has_extended_patterns()))
-    {
-        let message = "a filter with (?i), \\p or a large pattern needs cluster version 4; for ASCII, write (?i-u) or \
-                       (?-u), or run: tidelog cluster upgrade";
-        return Err(v1::Error::new(ErrorCode::UnsupportedVersion, message));
-    }
-    Ok(())
 }
 
 /// Authorizes a command that lets a queue refuse the records of its topic, or do so sooner. That stops the topic for

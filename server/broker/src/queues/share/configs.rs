@@ -11,7 +11,7 @@ use tidelog_raft::metadata::{
     ConfigChange, MetadataCommand, MetadataState, PutQueue, QUEUE_CONFIGS, ShareGroup, ShareQueue,
 };
 
-use super::{authorize, check_version, edited};
+use super::{authorize, edited};
 use crate::access::Access;
 use crate::access::permission::{AlterGroup, DescribeGroup, ReadTopic};
 use crate::access::permit::Permit;
@@ -124,7 +124,6 @@ pub async fn alter(
     validate_only: bool,
 ) -> Result<(), v1::Error> {
     let permit = access.permit::<AlterGroup>(name.clone())?;
-    check_version(node)?;
     let state = node.metadata.state().borrow().clone();
     let mut configs = state.share_group(name).map_or_default(|group| group.configs.clone());
     for (name, value) in changes {

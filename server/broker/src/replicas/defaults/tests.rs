@@ -34,7 +34,7 @@ fn defaults(metadata: &MetadataState) -> Defaults {
     assert_eq!(MetadataState::decode(metadata.encode()).as_ref(), Ok(metadata));
     let mut settings = Settings::default();
     settings.set_flag("data_dir", "data").unwrap();
-    Defaults::new(metadata, &BrokerConfig::new(&settings).unwrap(), &Reports::new())
+    Defaults::new(metadata, &BrokerConfig::new(&settings).unwrap())
 }
 
 #[test]
@@ -147,7 +147,7 @@ fn leaving_a_key_out_never_keeps_less_and_a_written_value_applies() {
     ] {
         written.set_flag(key, value).unwrap();
     }
-    let with_file = Defaults::new(&metadata, &BrokerConfig::new(&written).unwrap(), &Reports::new());
+    let with_file = Defaults::new(&metadata, &BrokerConfig::new(&written).unwrap());
     let settings = with_file.settings(&TopicConfigs::default());
     assert_eq!((settings.retention_ms, settings.cleanup_policy), (Some(1000), CleanupPolicy::Delete));
     assert_eq!(with_file.offsets_retention(), Some(Duration::from_secs(7 * 86_400)));

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use tidelog_log::storage::Durability;
 use tidelog_log::{LogConfig, LogIdentity};
 use tidelog_proto::ids::TopicId;
-use tidelog_raft::metadata::{ClusterVersion, MetadataCommand, MetadataState, Partition, Topic};
+use tidelog_raft::metadata::{MetadataCommand, MetadataState, Partition, Topic};
 use tidelog_raft::{Bootstrap, Group, HostError, ReplicaId, ReplicatedLog as _};
 
 use super::{AT_ONCE, Topics, kind_of};
@@ -115,11 +115,6 @@ impl Removed<'_> {
             if let Some(is_contained) = closed.is_contained_in(&self.partition.replicas).await {
                 return is_contained || self.save_uncommitted_tail(closed).await;
             }
-        }
-        // Brokers of 0.3.0 cannot answer. But the leader has compared a log that has the entry of its own move.
-        let cluster_version = self.node.metadata.state().borrow().cluster_version();
-        if cluster_version < Some(ClusterVersion::FOURTH) && closed.is_leaving() {
-            return true;
         }
         closed.reader().end_index().get() == 0 || closed.is_lost() && self.successor().is_some()
     }
