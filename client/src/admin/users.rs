@@ -25,13 +25,13 @@ pub enum UserChange {
     /// Removes a role.
     RemoveRole(Name),
     /// Lets client certificates with this name identify the user: `dns:NAME` or `uri:URI` for a subject alternative
-    /// name, or from cluster version 3 on `subject:DN`, such as `subject:CN=billing,O=Example`.
+    /// name, or `subject:DN`, such as `subject:CN=billing,O=Example`.
     AddCertificate(String),
     /// Removes the name of a certificate.
     RemoveCertificate(String),
     /// Ends all sessions of the user. Its API tokens stay valid.
     EndSessions,
-    /// Lets JWTs with this subject identify the user. Needs cluster version 3.
+    /// Lets JWTs with this subject identify the user.
     AddJwt(String),
     /// Removes the subject of JWTs.
     RemoveJwt(String),

@@ -418,9 +418,6 @@ pub struct Heartbeat {
     /// Whether the caller rejects records for lack of disk space, and so should not lead.
     #[prost(bool, tag = "5")]
     pub is_full: bool,
-    /// Only release 0.4.0 uses it: the time that the caller has counted on since a majority agreed with it.
-    #[prost(int64, optional, tag = "6")]
-    pub trusted_time_ms: ::core::option::Option<i64>,
     /// Whether the caller is close to rejecting records, so that tiered partitions should free their uploaded segments.
     #[prost(bool, tag = "7")]
     pub is_low: bool,

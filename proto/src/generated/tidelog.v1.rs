@@ -1080,7 +1080,7 @@ pub struct NewTopic {
     pub partition_count: ::core::option::Option<u32>,
     /// Number of replicas per partition, from 1 to the number of brokers. Absent: the broker's
     /// `default_replication_factor`, or the number of brokers if that is lower. In the latter case, replicas are added as
-    /// more brokers join; before cluster version 2, only until this broker restarts.
+    /// more brokers join.
     #[prost(uint32, optional, tag = "3")]
     pub replication_factor: ::core::option::Option<u32>,
     /// Configs that differ from the defaults, each key at most once.
@@ -2061,8 +2061,7 @@ pub mod admin_client {
         > {
             DESCRIBE_CLUSTER_CONFIGS.call(&mut self.grpc, request.into_request()).await
         }
-        /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
-        /// cluster version 4.
+        /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers.
         ///
         /// Permissions: `alter-configs` on `cluster`.
         pub async fn alter_cluster_configs(
@@ -2111,7 +2110,7 @@ pub mod admin_client {
             ASSIGN_REPLICAS.call(&mut self.grpc, request.into_request()).await
         }
         /// Changes the number of replicas of all partitions of a topic. The replicas move in the background, as after
-        /// `AssignReplicas`. The call may be repeated. Needs cluster version 4.
+        /// `AssignReplicas`. The call may be repeated.
         ///
         /// Permissions: `alter` on `cluster`.
         pub async fn set_replication_factor(
@@ -2193,7 +2192,7 @@ pub mod admin_client {
         ) -> Result<tonic::Response<super::ListTierResponse>, tonic::Status> {
             LIST_TIER.call(&mut self.grpc, request.into_request()).await
         }
-        /// Restores a topic or a cluster from the object store, step by step. Needs cluster version 4.
+        /// Restores a topic or a cluster from the object store, step by step.
         ///
         /// Permissions: `alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; to take over a
         /// topic's objects, `delete` on it; for queues or a whole cluster, `alter` on `security`; for its configs,
@@ -2213,8 +2212,7 @@ pub mod admin_client {
         ) -> Result<tonic::Response<super::VerifyTierResponse>, tonic::Status> {
             VERIFY_TIER.call(&mut self.grpc, request.into_request()).await
         }
-        /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it. Needs
-        /// cluster version 5.
+        /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it.
         ///
         /// Permissions: `alter` on `cluster`; `describe` on it for a dry run.
         pub async fn claim_tier(
@@ -2336,8 +2334,7 @@ pub mod admin_server {
                 tonic::Status,
             >,
         > + Send;
-        /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers. Needs
-        /// cluster version 4.
+        /// Changes defaults for the whole cluster, without a restart. They override the config files of all brokers.
         ///
         /// Permissions: `alter-configs` on `cluster`.
         fn alter_cluster_configs(
@@ -2401,7 +2398,7 @@ pub mod admin_server {
             >,
         > + Send;
         /// Changes the number of replicas of all partitions of a topic. The replicas move in the background, as after
-        /// `AssignReplicas`. The call may be repeated. Needs cluster version 4.
+        /// `AssignReplicas`. The call may be repeated.
         ///
         /// Permissions: `alter` on `cluster`.
         fn set_replication_factor(
@@ -2492,7 +2489,7 @@ pub mod admin_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::ListTierResponse>, tonic::Status>,
         > + Send;
-        /// Restores a topic or a cluster from the object store, step by step. Needs cluster version 4.
+        /// Restores a topic or a cluster from the object store, step by step.
         ///
         /// Permissions: `alter` on `cluster`, `read` and `create` on each topic, and `read` on each group; to take over a
         /// topic's objects, `delete` on it; for queues or a whole cluster, `alter` on `security`; for its configs,
@@ -2515,8 +2512,7 @@ pub mod admin_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::VerifyTierResponse>, tonic::Status>,
         > + Send;
-        /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it. Needs
-        /// cluster version 5.
+        /// Takes the lease on this cluster's folder in the object store, after another cluster with its ID has had it.
         ///
         /// Permissions: `alter` on `cluster`; `describe` on it for a dry run.
         fn claim_tier(
@@ -4817,7 +4813,7 @@ pub struct MirrorSettings {
     #[prost(uint64, optional, tag = "8")]
     pub rate_bytes: ::core::option::Option<u64>,
     /// Whether this cluster is the standby of a Tidelog source, and takes over its logins, cluster configs and AMQP
-    /// topology at the promotion. Needs cluster version 5.
+    /// topology at the promotion.
     #[prost(bool, optional, tag = "9")]
     pub standby: ::core::option::Option<bool>,
 }
@@ -5291,7 +5287,7 @@ pub mod mirrors_client {
         super::ExportLoginsRequest,
         super::ExportLoginsResponse,
     > = client::Method::new("/tidelog.v1.Mirrors/ExportLogins");
-    /// Manages mirrors. Any broker answers each call. Changes need cluster version 4.
+    /// Manages mirrors. Any broker answers each call.
     #[derive(Debug, Clone)]
     pub struct MirrorsClient<T> {
         grpc: tonic::client::Grpc<T>,
@@ -5400,7 +5396,7 @@ pub mod mirrors_client {
             PLAN_REPLACEMENT.call(&mut self.grpc, request.into_request()).await
         }
         /// Returns this cluster's users, roles, rules, quotas, password verifiers and token hashes, for its standby. Needs
-        /// cluster version 5, and TLS once there is a user.
+        /// TLS once there is a user.
         ///
         /// Permissions: `read` on `security` and TLS, even in an open cluster once it has a user.
         pub async fn export_logins(
@@ -5419,7 +5415,7 @@ pub mod mirrors_server {
     use crate::api::grpc::server;
     /// The name of the service in the paths of its calls.
     pub const SERVICE_NAME: &str = "tidelog.v1.Mirrors";
-    /// Manages mirrors. Any broker answers each call. Changes need cluster version 4.
+    /// Manages mirrors. Any broker answers each call.
     pub trait Mirrors: Send + Sync + 'static {
         /// Creates or changes a mirror, after every running broker has reached its source.
         ///
@@ -5513,7 +5509,7 @@ pub mod mirrors_server {
             >,
         > + Send;
         /// Returns this cluster's users, roles, rules, quotas, password verifiers and token hashes, for its standby. Needs
-        /// cluster version 5, and TLS once there is a user.
+        /// TLS once there is a user.
         ///
         /// Permissions: `read` on `security` and TLS, even in an open cluster once it has a user.
         fn export_logins(
@@ -5704,8 +5700,7 @@ pub struct ConsumeOpen {
     #[prost(bool, tag = "6")]
     pub reports_starts: bool,
     /// Set by a member that keeps no connection while it processes its records. Its locks outlast the stream, and end only
-    /// by a settlement or after `lock_ms`. It may have several streams at once, and `leave` releases nothing. Needs
-    /// cluster version 3.
+    /// by a settlement or after `lock_ms`. It may have several streams at once, and `leave` releases nothing.
     #[prost(bool, tag = "7")]
     pub detached: bool,
     /// The broker delivers a record to this member only while no member with a higher priority has credit.
@@ -5954,11 +5949,10 @@ pub struct PutQueueRequest {
     #[prost(uint64, repeated, tag = "6")]
     pub start_offsets: ::prost::alloc::vec::Vec<u64>,
     /// The user with whose permissions the queue reads its topic and writes dead letters. Absent: the caller owns a new
-    /// queue, and an existing one keeps its owner. Needs cluster version 3.
+    /// queue, and an existing one keeps its owner.
     #[prost(string, optional, tag = "7")]
     pub owner: ::core::option::Option<::prost::alloc::string::String>,
     /// Whether `dead_letter_topic` also applies to an existing queue. The call then fails if the queue has another one.
-    /// Needs cluster version 3.
     #[prost(bool, tag = "8")]
     pub attach_dead_letter_topic: bool,
 }
@@ -6725,7 +6719,7 @@ pub mod queues_client {
     /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
     ///
     /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
-    /// queue share its records; a record that is not settled is delivered again. Queues need cluster version 2.
+    /// queue share its records; a record that is not settled is delivered again.
     ///
     /// Producers control the delivery with record headers, whose values are text: `tidelog-deliver-at` and
     /// `tidelog-expires-at` (milliseconds since the Unix epoch), `tidelog-priority` (0 to 9, highest first),
@@ -6884,7 +6878,7 @@ pub mod queues_client {
         ) -> Result<tonic::Response<super::ImportQueueResponse>, tonic::Status> {
             IMPORT_QUEUE.call(&mut self.grpc, request.into_request()).await
         }
-        /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
+        /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent.
         ///
         /// Permissions: `alter` on the queue, and `write` on its topic.
         pub async fn put_schedule(
@@ -6924,7 +6918,7 @@ pub mod queues_server {
     /// Queues: deliver the records of a topic one by one. Each record is settled on its own.
     ///
     /// A queue reads an ordinary topic. Consumer groups and other queues read the same records independently. Members of a
-    /// queue share its records; a record that is not settled is delivered again. Queues need cluster version 2.
+    /// queue share its records; a record that is not settled is delivered again.
     ///
     /// Producers control the delivery with record headers, whose values are text: `tidelog-deliver-at` and
     /// `tidelog-expires-at` (milliseconds since the Unix epoch), `tidelog-priority` (0 to 9, highest first),
@@ -7060,7 +7054,7 @@ pub mod queues_server {
         ) -> impl Future<
             Output = Result<tonic::Response<super::ImportQueueResponse>, tonic::Status>,
         > + Send;
-        /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent. Needs cluster version 3.
+        /// Creates or replaces a schedule, which submits a task at fixed times. Idempotent.
         ///
         /// Permissions: `alter` on the queue, and `write` on its topic.
         fn put_schedule(
@@ -7377,7 +7371,7 @@ pub struct AlterUserRequest {
     #[prost(string, repeated, tag = "5")]
     pub remove_roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Names in credentials of other issuers that identify the user: `dns:NAME` or `uri:URI` for a subject alternative
-    /// name of a client certificate, and from cluster version 3 on `subject:DN` for its subject by RFC 2253, and
+    /// name of a client certificate, `subject:DN` for its subject by RFC 2253, and
     /// `jwt:SUBJECT` for the subject of a JWT.
     #[prost(string, repeated, tag = "6")]
     pub add_certificate_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -7481,7 +7475,7 @@ pub struct Role {
 /// Changes of rules.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeRulesRequest {
-    /// `user:NAME` or `role:NAME`; from cluster version 3 on also `user:*` for all users.
+    /// `user:NAME`, `role:NAME`, or `user:*` for all users.
     #[prost(string, tag = "1")]
     pub grantee: ::prost::alloc::string::String,
     /// Rules to add.
@@ -7796,7 +7790,7 @@ pub mod security_client {
         super::SetQuotaRequest,
         super::SecurityChanged,
     > = client::Method::new("/tidelog.v1.Security/SetQuota");
-    /// Security: logins, users, roles, rules, tokens and quotas. Changes need cluster version 2.
+    /// Security: logins, users, roles, rules, tokens and quotas.
     ///
     /// A caller authenticates with the header `authorization: Bearer TOKEN` on each call, or with a client certificate. The
     /// token is an API token, a session token from `Login`, or a JWT. Without valid credentials, a call ends with the status
@@ -8012,7 +8006,7 @@ pub mod security_server {
     use crate::api::grpc::server;
     /// The name of the service in the paths of its calls.
     pub const SERVICE_NAME: &str = "tidelog.v1.Security";
-    /// Security: logins, users, roles, rules, tokens and quotas. Changes need cluster version 2.
+    /// Security: logins, users, roles, rules, tokens and quotas.
     ///
     /// A caller authenticates with the header `authorization: Bearer TOKEN` on each call, or with a client certificate. The
     /// token is an API token, a session token from `Login`, or a JWT. Without valid credentials, a call ends with the status
@@ -8677,7 +8671,7 @@ pub mod transactions_client {
         super::EndOrphanedTransactionResponse,
     > = client::Method::new("/tidelog.v1.Transactions/EndOrphanedTransaction");
     /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
-    /// together or not at all. They need cluster version 3.
+    /// together or not at all.
     ///
     /// A producer calls `InitTransactions` once. A transaction begins with its first batch (`ProduceBatch.transactional_id`),
     /// offset (`SendOffsets`) or accept (`Settlement.transaction`), and ends with `EndTransaction`. Every transaction has
@@ -8816,7 +8810,7 @@ pub mod transactions_server {
     /// The name of the service in the paths of its calls.
     pub const SERVICE_NAME: &str = "tidelog.v1.Transactions";
     /// Transactions: records in several partitions, offsets of consumer groups and accepts of queue records that take effect
-    /// together or not at all. They need cluster version 3.
+    /// together or not at all.
     ///
     /// A producer calls `InitTransactions` once. A transaction begins with its first batch (`ProduceBatch.transactional_id`),
     /// offset (`SendOffsets`) or accept (`Settlement.transaction`), and ends with `EndTransaction`. Every transaction has

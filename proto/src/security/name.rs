@@ -86,7 +86,7 @@ impl fmt::Display for Name {
 }
 
 impl Grantee {
-    /// Returns the holder of the rules that apply to every authenticated caller. Needs cluster version 3.
+    /// Returns the holder of the rules that apply to every authenticated caller.
     ///
     /// It is a [`Grantee::User`] with the name `*`, which no user can have.
     #[must_use]
