@@ -81,6 +81,8 @@ CHECKS = [
     Check("compat/features", 10, 'tests/compat/features check --tidelog "$TIDELOG"'),
     Check("compat/protocols", 15, 'tests/compat/protocols check --tidelog "$TIDELOG"'),
     Check("compat/storage", 15, 'tests/compat/storage check --tidelog "$TIDELOG"'),
+    Check("compat/clusters", 30, 'tests/compat/clusters check --tidelog "$TIDELOG"'),
+    Check("compat/mixed", 10, 'tests/compat/clusters mixed --tidelog "$TIDELOG" --old "$OLDER_RELEASE"'),
     Check("compat/upgrade", 30, 'tests/compat/upgrade "$RELEASED" "$TIDELOG"', f"{ACCOUNTS} PROVE"),
     Check("compat/programs", 45, "tests/compat/programs", "compiler"),
 

@@ -86,6 +86,8 @@ BUILDS = {
     "PROVE": Build("cargo test --workspace --locked --no-run", "debug/prove"),
     "SIMULATE": Build("cargo build --release --locked -p tidelog-simulation", "release/simulate"),
     "RELEASED": Build("tests/compat/upgrade --build-release", "releases/tidelog"),
+    # The last release below cluster version 5.
+    "OLDER_RELEASE": Build("tests/compat/upgrade --build-release c2ff6313", "releases/tidelog-c2ff6313"),
     "BENCHES": Build("cargo build --release --locked -p tidelog -p tidelog-benches", "release"),
 }
 KNOWN = {*INSTALLERS, *CONDITIONS, *REQUIREMENTS, *BUILDS, "RESULTS", "SEED"}

@@ -28,17 +28,29 @@ fn data_of_every_release_is_readable() {
 
 #[test]
 fn queues_users_and_codecs_of_every_release_are_readable() {
-    check("features", &["check"], "cluster-4 killed");
+    check("features", &["check"], "cluster-5 killed");
+}
+
+#[test]
+fn three_brokers_of_the_first_release_open_after_a_kill_and_the_loss_of_one() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat/format-1");
+    check("clusters", &["check", folder, "--case", "killed-one-lost"], "format-1 killed-one-lost");
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn three_brokers_of_every_release_open_after_the_loss_of_two_and_a_standby_takes_over() {
+    check("clusters", &["check", "--case", "killed-two-lost", "--case", "standby"], "cluster-5 standby");
 }
 
 #[test]
 #[ignore = "slow; `just slow` runs it"]
 fn transactions_amqp_schedules_and_backups_of_every_release_continue() {
-    check("protocols", &["check"], "cluster-4 killed");
+    check("protocols", &["check"], "cluster-5 killed");
 }
 
 #[test]
 #[ignore = "slow; `just slow` runs it"]
 fn journals_object_stores_cluster_backups_and_mirrors_of_every_release_continue() {
-    check("storage", &["check"], "cluster-4 promoted");
+    check("storage", &["check"], "cluster-5 promoted");
 }
