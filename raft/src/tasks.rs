@@ -3,6 +3,7 @@
 //! A broker starts its tasks with [`spawn`], whose [`TaskKind`] says what a panic and a shutdown do. Only a caller that
 //! awaits a task's result uses tokio directly, because that caller sees the panic itself.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::fmt::Display;
 use std::io;
@@ -179,7 +180,13 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     if BLOCKS_IN_PLACE.get() {
         return Ok(work());
     }
-    spawn_blocking(work).await.map_err(io::Error::other)
+    let result = spawn_untyped(Box::new(|| Box::new(work()))).await.map_err(io::Error::other)?;
+    Ok(*result.downcast().expect("the work returns this type"))
+}
+
+/// Is not generic, so that Tokio's code for a task is compiled once, instead of for each caller of [`blocking`].
+fn spawn_untyped(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {
+    spawn_blocking(work)
 }
 
 #[cfg(test)]

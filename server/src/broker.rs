@@ -40,7 +40,8 @@ use crate::alerts::{AlertGauges, rules};
 use crate::broker::advertised_address::advertised;
 use crate::broker::local_link::LocalLink;
 use crate::broker::process::{BindError, Ended, PortServices, Ports, Process};
-use crate::protocols::{self, ProtocolState, Protocols};
+use crate::needs_protocols::NeedsProtocols;
+use crate::protocols::{self, Endpoints, ProtocolState, Protocols};
 use crate::security::startup::{self, Prepared};
 use crate::security::upkeep;
 use crate::trace_exporter::Exporter;
@@ -113,7 +114,7 @@ impl Broker {
     ) -> Result<(Self, Joining), BrokerError> {
         let config = Arc::new(BrokerConfig::new(settings).map_err(BrokerError::Config)?);
         if let Some(error) = protocols::unserved_config(settings) {
-            return Err(error);
+            return Err(BrokerError::NeedsProtocols(error));
         }
         for ignored in settings.ignored_variables() {
             tracing::warn!("{ignored}");
@@ -154,8 +155,9 @@ impl Broker {
         let node = node.await.map_err(BrokerError::Start)?;
         disk_space::check(&environment, &plane).await;
 
-        let mut served = PortServices { node: Arc::downgrade(&node), tls: tls.clone(), ..PortServices::default() };
-        let (protocols, routes) = Protocols::start(&node, &services, &state, connector, http_address, &mut served);
+        let (protocols, endpoints) = Protocols::start(&node, &services, &state, connector, http_address);
+        let Endpoints { routes, http_api, management } = endpoints;
+        let served = PortServices { node: Arc::downgrade(&node), tls: tls.clone(), http_api, management };
         let reloads = watch::Sender::default();
         spawn_tasks(&node, Watched { services: services.clone(), protocols: state.clone(), tls }, reloads.clone());
 
@@ -183,7 +185,7 @@ impl Broker {
     async fn join(self, Joining { first_admin, extra }: Joining) -> Result<Self, BrokerError> {
         let joined = tokio::select! {
             biased;
-            error = protocols::unserved_data(&self.node) => Err(error),
+            error = protocols::unserved_data(&self.node) => Err(BrokerError::NeedsProtocols(error)),
             joined = self.node.join_or_found(self.services.clone(), first_admin) => joined.map_err(BrokerError::Start),
             () = self.failed() => {
                 Err(BrokerError::Start(self.node.supervisor().panic().map_or(StartError::Stopped, StartError::Panic)))
@@ -417,14 +419,9 @@ pub enum BrokerError {
     /// The gRPC port failed.
     #[error("the gRPC port failed: {0}")]
     Serve(tonic::transport::Error),
-    /// The broker was built without the feature `protocols`, but a config or the cluster's data needs it.
-    #[error(
-        "{cause} needs the feature `protocols` of tidelog-server; remove `default-features = false` from that dependency"
-    )]
-    NeedsProtocols {
-        /// The config or the data.
-        cause: String,
-    },
+    /// The broker was built without a part that it needs.
+    #[error("{0}")]
+    NeedsProtocols(NeedsProtocols),
     /// The bound address cannot be read, or the configs of the object store do not fit together.
     #[error("{0}")]
     Io(io::Error),

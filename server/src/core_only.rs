@@ -15,6 +15,7 @@ use tidelog_broker::connections::origin::Origin;
 use tidelog_broker::finding::Finding;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::services::Services;
+use tidelog_port::http_api::HttpApi;
 use tidelog_proto::api::v1;
 use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::security::{AMQP_TOPIC, Name};
@@ -23,8 +24,7 @@ use tidelog_raft::peers::Connector;
 use tidelog_tier::{Directory, Location, Store};
 use tonic::service::Routes;
 
-use crate::BrokerError;
-use crate::broker::process::PortServices;
+use crate::needs_protocols::NeedsProtocols;
 use crate::transport::grpc;
 
 /// The configs of the missing parts start with one of these.
@@ -57,6 +57,13 @@ impl ProtocolState {
 #[derive(Debug)]
 pub(crate) struct Protocols;
 
+/// What the ports serve.
+pub(crate) struct Endpoints {
+    pub(crate) routes: Routes,
+    pub(crate) http_api: Option<HttpApi>,
+    pub(crate) management: Option<ManagementApi>,
+}
+
 impl Protocols {
     pub(crate) fn start(
         node: &Arc<Node>,
@@ -64,9 +71,9 @@ impl Protocols {
         _: &ProtocolState,
         _: Connector,
         _: SocketAddr,
-        _: &mut PortServices,
-    ) -> (Self, Routes) {
-        (Self, grpc::with_security(tidelog_grpc::port::routes(node, services), node))
+    ) -> (Self, Endpoints) {
+        let routes = grpc::with_security(tidelog_grpc::port::routes(node, services), node);
+        (Self, Endpoints { routes, http_api: None, management: None })
     }
 
     pub(crate) async fn drain(&mut self) {}
@@ -77,21 +84,21 @@ impl Protocols {
 }
 
 /// Returns the error for a config that is set for a missing part. Turning a part off is allowed.
-pub(crate) fn unserved_config(settings: &Settings) -> Option<BrokerError> {
+pub(crate) fn unserved_config(settings: &Settings) -> Option<NeedsProtocols> {
     let config = settings.described().into_iter().find(|config| {
         config.source() != v1::ConfigSource::Default
             && config.value.as_deref() != Some("false")
             && CONFIG_PREFIXES.iter().any(|prefix| config.key.starts_with(prefix))
     });
-    config.map(|config| BrokerError::NeedsProtocols { cause: format!("the config {}", config.key) })
+    config.map(|config| NeedsProtocols { cause: format!("the config {}", config.key) })
 }
 
 /// Resolves once the cluster is known to have data of a missing part.
-pub(crate) async fn unserved_data(node: &Node) -> BrokerError {
+pub(crate) async fn unserved_data(node: &Node) -> NeedsProtocols {
     let mut state = node.metadata().state();
     loop {
         if let Some(cause) = data_of_protocols(&state.borrow_and_update()) {
-            return BrokerError::NeedsProtocols { cause };
+            return NeedsProtocols { cause };
         }
         if state.changed().await.is_err() {
             return std::future::pending().await;
@@ -121,7 +128,7 @@ pub(crate) async fn send(_: Request<Bytes>, _: usize) -> io::Result<(StatusCode,
 }
 
 fn missing(cause: &str) -> io::Error {
-    io::Error::other(BrokerError::NeedsProtocols { cause: cause.to_owned() })
+    io::Error::other(NeedsProtocols { cause: cause.to_owned() })
 }
 
 /// Has no value, so the HTTP port has no management API.

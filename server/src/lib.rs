@@ -35,6 +35,7 @@ mod broker;
 #[cfg(all(test, feature = "protocols"))]
 #[expect(dead_code, reason = "the tests call only its checks")]
 mod core_only;
+mod needs_protocols;
 #[cfg_attr(not(feature = "protocols"), path = "core_only.rs")]
 mod protocols;
 pub mod security;
@@ -46,6 +47,7 @@ pub mod transport;
 pub use broker::local_link::LocalLink;
 pub use broker::process::BindError;
 pub use broker::{Broker, BrokerError};
+pub use needs_protocols::NeedsProtocols;
 #[cfg(feature = "test-cluster")]
 pub use testing::cluster::{TestCluster, TestClusterError};
 pub use tidelog_broker::config;

@@ -17,13 +17,13 @@ use tidelog_broker::services::Services;
 use tidelog_kafka::KafkaServer;
 use tidelog_link::Running;
 use tidelog_mirror::AllProgress;
+use tidelog_port::http_api::HttpApi;
 use tidelog_raft::peers::Connector;
 use tonic::service::Routes;
 
 pub(crate) use self::object_store::open_store;
 pub(crate) use self::web_client::send;
-use crate::BrokerError;
-use crate::broker::process::PortServices;
+use crate::needs_protocols::NeedsProtocols;
 use crate::transport::{greeting, grpc};
 
 /// The state of the protocols that the core reads. It exists before the node.
@@ -53,29 +53,36 @@ pub(crate) struct Protocols {
     running: Vec<Running>,
 }
 
+/// What the ports serve.
+pub(crate) struct Endpoints {
+    pub(crate) routes: Routes,
+    pub(crate) http_api: Option<HttpApi>,
+    pub(crate) management: Option<ManagementApi>,
+}
+
 impl Protocols {
-    /// Starts all protocols. Returns the routes of the whole broker, and adds to `served` what the ports serve beside them.
+    /// Starts all protocols. Returns what the ports must serve for them and for the core.
     pub(crate) fn start(
         node: &Arc<Node>,
         services: &Services,
         state: &ProtocolState,
         connector: Connector,
         http_address: SocketAddr,
-        served: &mut PortServices,
-    ) -> (Self, Routes) {
+    ) -> (Self, Endpoints) {
         let queues = &services.queues;
         let routes = tidelog_grpc::port::routes(node, services);
         let signpost = Box::new(move |headers: &_| greeting::pointer(headers, Some(http_address)));
         let (web, http_api) = tidelog_web::start(node, queues, connector.clone(), routes.clone(), signpost);
         let (amqp, routes, management) = tidelog_amqp::start(node, queues, &state.amqp, connector.clone(), routes);
-        served.http_api = http_api;
-        served.management = Some(management);
 
         let routes = grpc::with_security(routes, node);
         let progress = Arc::clone(&state.mirrors);
         let (mirrors, routes) = tidelog_mirror::start(node, queues, progress, state.topology(), connector, routes);
         let kafka = KafkaServer::start(node, Arc::clone(queues));
-        (Self { kafka, running: vec![amqp, web, mirrors] }, routes)
+        (
+            Self { kafka, running: vec![amqp, web, mirrors] },
+            Endpoints { routes, http_api, management: Some(management) },
+        )
     }
 
     /// Ends the work that needs this broker's partitions, before the broker gives up their leadership.
@@ -96,11 +103,11 @@ impl Protocols {
 }
 
 /// Accepts all configs.
-pub(crate) const fn unserved_config(_: &Settings) -> Option<BrokerError> {
+pub(crate) const fn unserved_config(_: &Settings) -> Option<NeedsProtocols> {
     None
 }
 
 /// Never resolves, because this broker serves all data.
-pub(crate) async fn unserved_data(_: &Node) -> BrokerError {
+pub(crate) async fn unserved_data(_: &Node) -> NeedsProtocols {
     std::future::pending().await
 }

@@ -7,6 +7,7 @@
 //! | File | Content |
 //! |---|---|
 //! | `components` | tables, forms, numbers, times, charts and the frame of all pages |
+//! | `configs` | the configs of a topic or a queue, and the form that changes them |
 //! | `clients` | one client for the token of each visitor |
 //! | `view` | the context of a page, and the reasons why it cannot be shown |
 //! | `request` | decoding of addresses and forms, and allowed host names |
@@ -29,6 +30,7 @@ mod amqp;
 mod brokers;
 mod clients;
 mod components;
+mod configs;
 mod connections;
 mod content;
 mod groups;

@@ -359,7 +359,7 @@ impl Input {
                 {
                     let container = Container::open(reader)?;
                     if let Some(encoder) = &self.encoder {
-                        container.check_encoder(encoder)?;
+                        encoder.check_container(&container)?;
                     }
                     self.note = Some(CONTAINER_NOTE.to_owned());
                     return self.read_values(Box::new(container));

@@ -1,11 +1,13 @@
 //! Encodes JSON by one schema.
 
+use std::io::BufRead;
+
 use prost_reflect::MessageDescriptor;
 use serde_json::value::RawValue;
 use tidelog_proto::text::without_bom;
 
-use super::avro::AvroSchema;
-use super::error::{EncodeError, SchemaError, SchemaFault};
+use super::avro::{AvroSchema, Container};
+use super::error::{ContainerFault, EncodeError, SchemaError, SchemaFault};
 use super::file::SchemaFile;
 use super::limits::VALUE_BYTES_MAX;
 use super::protobuf::{self, Chosen};
@@ -38,10 +40,11 @@ impl Encoder {
         matches!(&self.target, Target::Avro(schema) if schema.lists_types)
     }
 
-    pub(super) const fn avro_schema(&self) -> Option<&AvroSchema> {
+    /// Checks that the values of a container keep their meaning.
+    pub fn check_container(&self, container: &Container<impl BufRead>) -> Result<(), ContainerFault> {
         match &self.target {
-            Target::Avro(schema) => Some(schema),
-            Target::Protobuf(_) => None,
+            Target::Avro(schema) => container.check_conversion(schema),
+            Target::Protobuf(_) => Err(ContainerFault::Protobuf),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Starts a node on its data directory with all background tasks, and stops it.
 
 mod find_cluster;
-pub(crate) mod raise_version;
+mod raise_version;
 pub mod start_error;
 
 use std::sync::Arc;

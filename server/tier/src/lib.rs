@@ -16,6 +16,8 @@ mod progress;
 #[cfg(feature = "s3")]
 mod s3;
 mod store;
+#[cfg(feature = "s3")]
+mod store_config;
 mod threads;
 
 pub use config::{Credentials, Location, ParseCredentialsError, ParseLocationError};
@@ -23,8 +25,10 @@ pub use directory::Directory;
 pub use error::StoreError;
 pub use memory::Memory;
 #[cfg(feature = "s3")]
-pub use open::{OpenError, StoreConfig, open};
+pub use open::open;
 pub use store::{Listed, Listing, Store};
+#[cfg(feature = "s3")]
+pub use store_config::{OpenError, StoreConfig};
 
 #[cfg(test)]
 mod tests;

@@ -30,9 +30,9 @@ use tokio::time::Instant;
 use self::failure::{Bucket, Failure};
 use crate::config::Location;
 use crate::error::StoreError;
-use crate::open::{OpenError, StoreConfig, Variables};
 use crate::progress::PATIENCE;
 use crate::store::{Listed, Listing, Store, check_key, is_name, key_prefix};
+use crate::store_config::{OpenError, StoreConfig, Variables};
 
 /// The pauses double, and add up to between 3 and 6 s. Callers deal with longer outages.
 const RETRIES_MAX: usize = 6;

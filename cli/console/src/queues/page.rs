@@ -6,10 +6,10 @@ use tidelog_command::views::queues::{Queues, Summary, filter_of, ready};
 use tokio::time::Instant;
 
 use super::{changes, records, schedules, seek, task};
-use crate::components::configs::{self, Config};
 use crate::components::number::{known, number, offset_link, size};
 use crate::components::table::{numbers, table, text, times};
 use crate::components::time::{moment_seconds, span};
+use crate::configs::{self, Config};
 use crate::request::encoded;
 use crate::view::{ANSWER_TIMEOUT, View};
 

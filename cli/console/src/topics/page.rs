@@ -11,10 +11,10 @@ use tidelog_raft::metadata::TopicConfigKey;
 
 use super::replicas::{self, Replicas};
 use super::{Tab, changes, throughput};
-use crate::components::configs::{self, Config};
 use crate::components::form::read_only;
 use crate::components::number::{known, known_size, number, offset_link, size};
 use crate::components::table::{numbers, table, text};
+use crate::configs::{self, Config};
 use crate::view::{ANSWER_TIMEOUT, Shown, View};
 use crate::{groups, queues, records, transactions};
 

@@ -13,7 +13,6 @@ use flate2::bufread::DeflateDecoder;
 use ruzstd::decoding::StreamingDecoder;
 
 use super::{AvroSchema, configure_library};
-use crate::Encoder;
 use crate::error::{ContainerFault, SchemaFault};
 use crate::json_text::{JsonText, Mark};
 use crate::limits::{BLOCK_BYTES_MAX, SCHEMA_BYTES_MAX};
@@ -76,9 +75,9 @@ impl<R: BufRead> Container<R> {
         Self { reader, header, schema, block: Bytes::new(), left_count: 0 }
     }
 
-    /// Checks that an encoder keeps the meaning of the values.
-    pub fn check_encoder(&self, encoder: &Encoder) -> Result<(), ContainerFault> {
-        self.schema.check_conversion(encoder.avro_schema().ok_or(ContainerFault::Protobuf)?)
+    /// Checks that the values keep their meaning in another schema.
+    pub(crate) fn check_conversion(&self, target: &AvroSchema) -> Result<(), ContainerFault> {
+        self.schema.check_conversion(target)
     }
 
     /// Returns the next values of one block as lines of JSON, until they have `bytes_max`. Returns no line at the end.

@@ -7,8 +7,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use tidelog_proto::api::v1;
-use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::ids::BrokerId;
 use tidelog_proto::security::{Effect, Name, Operation, Resource, Rule};
 use tidelog_raft::ProposeError;
@@ -76,14 +74,6 @@ pub(super) async fn run(node: &Node, mut is_lost_time_stored: watch::Receiver<bo
     tracing::info!(%from, to = %LOWEST, "cluster version raised");
     log_consequences(&state, &node.config);
     Ok(())
-}
-
-/// Returns the answer to a call that a waiting broker does not serve. It names no user, because the caller is unknown.
-pub(crate) fn refusal(broker: BrokerId) -> v1::Error {
-    let message = format!(
-        "broker {broker} opens no partition until the cluster version is raised to {LOWEST}; its log names the steps"
-    );
-    v1::Error::new(ErrorCode::LeaderNotAvailable, message)
 }
 
 /// Makes one attempt. A refusal is not final: a broker may have gone back to its old release since the last check.

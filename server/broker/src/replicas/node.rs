@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream};
 use parking_lot::{Mutex, MutexGuard};
 use tidelog_log::LogIdentity;
 use tidelog_proto::api::{TopicSelector, v1};
+use tidelog_proto::error_code::ErrorCode;
 use tidelog_proto::group::GroupId;
 use tidelog_proto::ids::{BrokerId, RaftIndex, TopicId};
 use tidelog_raft::metadata::{Address, MetadataCommand};
@@ -32,7 +33,6 @@ use crate::alert_book::{AlertBook, OnDemand};
 use crate::config::BrokerConfig;
 use crate::data_plane::DataPlane;
 use crate::fetch::list_offsets::list_offsets;
-use crate::lifecycle::raise_version;
 use crate::partitions::table::ClusterSnapshot;
 use crate::queue_manager::QueueManager;
 use crate::replicas::producer_ids::ProducerIds;
@@ -169,7 +169,13 @@ impl Node {
         tokio::select! {
             biased;
             () = self.joined() => Ok(()),
-            _ = is_blocked.wait_for(|is_blocked| *is_blocked) => Err(raise_version::refusal(self.config.node_id)),
+            _ = is_blocked.wait_for(|is_blocked| *is_blocked) => {
+                // The message names no user, because the caller is unknown.
+                let broker = self.config.node_id;
+                let message =
+                    format!("broker {broker} opens no partition until the cluster version is raised; its log names the steps");
+                Err(v1::Error::new(ErrorCode::LeaderNotAvailable, message))
+            }
         }
     }
 

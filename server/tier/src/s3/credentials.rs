@@ -15,8 +15,8 @@ use super::credentials_file::{self, KEY_ID, SECRET_KEY, TOKEN};
 use super::failure::{Failure, causes};
 use super::network::is_loopback;
 use crate::config::Credentials;
-use crate::open::Variables;
 use crate::progress::PATIENCE;
+use crate::store_config::Variables;
 use crate::threads::Threads;
 
 /// Bounds the threads that a file on a hanging mount can hold.

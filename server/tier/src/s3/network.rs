@@ -16,8 +16,8 @@ use object_store::client::{
 use reqwest::redirect::Policy;
 use reqwest::{Client, Url};
 
-use crate::open::{OpenError, variable};
 use crate::progress::Progress;
+use crate::store_config::{OpenError, variable};
 
 /// Leaves time to try another address of the store.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use maud::{Html, html};
 use tidelog_proto::text::{DurationText, SizeText};
 
-use super::form::{Field, Form};
-use super::table::{table, text};
+use crate::components::form::{Field, Form};
+use crate::components::table::{table, text};
 use crate::view::View;
 
 /// A config and its effective value.
