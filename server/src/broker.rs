@@ -113,7 +113,7 @@ impl Broker {
         settings: &Settings,
     ) -> Result<(Self, Joining), BrokerError> {
         let config = Arc::new(BrokerConfig::new(settings).map_err(BrokerError::Config)?);
-        if let Some(error) = protocols::unserved_config(settings) {
+        if let Some(error) = protocols::unserved_config(settings, &config) {
             return Err(BrokerError::NeedsProtocols(error));
         }
         for ignored in settings.ignored_variables() {

@@ -27,19 +27,9 @@ use tonic::service::Routes;
 use crate::needs_protocols::NeedsProtocols;
 use crate::transport::grpc;
 
-/// The configs of the missing parts start with one of these.
-const CONFIG_PREFIXES: [&str; 10] = [
-    "alert_webhook",
-    "amqp",
-    "http_api",
-    "jwt_",
-    "kafka",
-    "mirror_",
-    "tier_credentials",
-    "tier_endpoint",
-    "tier_region",
-    "web_",
-];
+/// Beside those that turn them on, the configs of the missing parts start with one of these.
+const CONFIG_PREFIXES: [&str; 9] =
+    ["alert_webhook", "amqp_", "jwt_", "kafka_", "mirror_", "tier_credentials", "tier_endpoint", "tier_region", "web_"];
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProtocolState {}
@@ -84,13 +74,15 @@ impl Protocols {
 }
 
 /// Returns the error for a config that is set for a missing part. Turning a part off is allowed.
-pub(crate) fn unserved_config(settings: &Settings) -> Option<NeedsProtocols> {
-    let config = settings.described().into_iter().find(|config| {
-        config.source() != v1::ConfigSource::Default
-            && config.value.as_deref() != Some("false")
-            && CONFIG_PREFIXES.iter().any(|prefix| config.key.starts_with(prefix))
-    });
-    config.map(|config| NeedsProtocols { cause: format!("the config {}", config.key) })
+pub(crate) fn unserved_config(settings: &Settings, config: &BrokerConfig) -> Option<NeedsProtocols> {
+    let is_unserved = |key: &str| match key {
+        "amqp" => config.amqp,
+        "http_api" => config.http_api,
+        "kafka" => config.kafka,
+        _ => CONFIG_PREFIXES.iter().any(|prefix| key.starts_with(prefix)),
+    };
+    let mut set = settings.described().into_iter().filter(|set| set.source() != v1::ConfigSource::Default);
+    set.find(|set| is_unserved(&set.key)).map(|set| NeedsProtocols { cause: format!("the config {}", set.key) })
 }
 
 /// Resolves once the cluster is known to have data of a missing part.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tidelog_amqp::HubHandle;
 pub(crate) use tidelog_amqp::{ManagementApi, manage};
 use tidelog_broker::amqp_topology::AmqpTopology;
-use tidelog_broker::config::Settings;
+use tidelog_broker::config::{BrokerConfig, Settings};
 use tidelog_broker::finding::Finding;
 use tidelog_broker::replicas::Node;
 use tidelog_broker::services::Services;
@@ -103,7 +103,7 @@ impl Protocols {
 }
 
 /// Accepts all configs.
-pub(crate) const fn unserved_config(_: &Settings) -> Option<NeedsProtocols> {
+pub(crate) const fn unserved_config(_: &Settings, _: &BrokerConfig) -> Option<NeedsProtocols> {
     None
 }
 

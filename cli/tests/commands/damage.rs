@@ -130,6 +130,7 @@ pub(crate) fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_broker_with_old_or_damaged_metadata_does_not_start_until_it_is_replaced() {
     let cluster = DevCluster::up(3);
     cluster.done("topic create t -p 3");
@@ -172,6 +173,7 @@ fn a_broker_with_old_or_damaged_metadata_does_not_start_until_it_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_cluster_without_a_majority_recovers_when_data_loss_is_accepted() {
     let cluster = DevCluster::up(3);
     cluster.done("topic create t -p 1");
@@ -201,6 +203,7 @@ fn a_cluster_without_a_majority_recovers_when_data_loss_is_accepted() {
 
 /// Regression: the command reported the end of the survivor, and moved groups back to it.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_recovery_reports_the_uploaded_end_if_the_store_has_more() {
     let cluster = DevCluster::up(3);
     eventually(&cluster, "topic create t -p 1 --tiered -c segment_ms=1");

@@ -108,6 +108,7 @@ fn tiered_site(store: &TempDir) -> Site {
 
 /// Regression: the copies took the addresses of their originals, which the cluster then refused for good.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn copies_never_displace_running_brokers() {
     let mut live = Site::new("log=info");
     live.start_all();
@@ -158,6 +159,7 @@ fn a_current_copy_of_one_broker_is_refused() {
 
 /// The others cannot hear the original, so only the marks tell the copy from a broker that has moved.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_copy_without_its_marks_cannot_take_the_place_of_a_stopped_broker() {
     let mut live = Site::new("");
     live.start_all();
@@ -179,6 +181,7 @@ fn a_copy_without_its_marks_cannot_take_the_place_of_a_stopped_broker() {
 
 /// Regression: the drill deleted the objects that the original had uploaded since the copy.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_fork_runs_beside_its_original_and_only_reads_the_store() {
     let store = tempfile::tempdir().unwrap();
     let live = tiered_site(&store);
@@ -209,6 +212,7 @@ fn a_fork_runs_beside_its_original_and_only_reads_the_store() {
 
 /// Regression: copies that reached the store, but none of the original brokers, deleted the objects of those.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn copies_that_were_not_forked_only_read_the_store() {
     let store = tempfile::tempdir().unwrap();
     let mut live = tiered_site(&store);
@@ -243,6 +247,7 @@ fn copies_that_were_not_forked_only_read_the_store() {
 
 /// Regression: the original was silent while it watched the heartbeat, so the copy's earlier watch ended first.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_restart_of_the_original_does_not_give_the_store_to_a_copy() {
     let store = tempfile::tempdir().unwrap();
     let mut live = Site::new(&format!("tier_url={} tier_save_interval_ms=2000", store.path().display()));
@@ -263,6 +268,7 @@ fn a_restart_of_the_original_does_not_give_the_store_to_a_copy() {
 
 /// Regression: brokers from a snapshot were healthy, and hid the later records from every restore.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn brokers_from_an_older_snapshot_write_nothing_until_they_claim_the_store() {
     let store = tempfile::tempdir().unwrap();
     let mut live =
@@ -294,6 +300,7 @@ fn brokers_from_an_older_snapshot_write_nothing_until_they_claim_the_store() {
 
 /// Regression: the claim repeated the deletion that the snapshot had undone, and kept the offsets of later groups.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_claim_keeps_the_records_on_the_disks_and_nothing_of_the_later_state() {
     let store = tempfile::tempdir().unwrap();
     let mut live =
@@ -330,6 +337,7 @@ fn a_claim_keeps_the_records_on_the_disks_and_nothing_of_the_later_state() {
 
 /// Regression: the claim repeated the removal that the snapshot had undone, and deleted the objects of the grace period.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_claim_keeps_the_records_whose_objects_still_exist() {
     let store = tempfile::tempdir().unwrap();
     let configs = format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display());
@@ -355,6 +363,7 @@ fn a_claim_keeps_the_records_whose_objects_still_exist() {
 
 /// Regression: a restore brought back the uploads that a claim had given up, if their partition had none of its own.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_claim_gives_up_the_objects_of_partitions_that_had_none() {
     let store = tempfile::tempdir().unwrap();
     let configs = format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display());
@@ -390,6 +399,7 @@ fn a_claim_gives_up_the_objects_of_partitions_that_had_none() {
 
 /// Regression: the claim succeeded, and retention then deleted an object that the new owner read.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn brokers_from_a_snapshot_cannot_claim_what_another_cluster_has_taken_over() {
     let store = tempfile::tempdir().unwrap();
     let configs = format!("tier_url={} tier_save_interval_ms=200 cleanup_interval_ms=200", store.path().display());
@@ -428,6 +438,7 @@ fn brokers_from_a_snapshot_cannot_claim_what_another_cluster_has_taken_over() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn all_brokers_are_restored_from_snapshots_of_different_times() {
     let mut lost = Site::new("");
     lost.start_all();
@@ -461,6 +472,7 @@ fn all_brokers_are_restored_from_snapshots_of_different_times() {
 
 /// Regression: a restarted broker could not rejoin, and no command could show why.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn brokers_and_operators_get_in_while_clients_hold_all_connections() {
     let mut site = Site::new("connections_max=40");
     site.start_all();

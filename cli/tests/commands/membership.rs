@@ -81,6 +81,7 @@ fn brokers_find_each_other_after_all_addresses_change() {
 
 /// Regression test: the removal put the shorter retention of the other brokers in force.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_longest_retention_outlasts_the_removal_of_its_broker() {
     let dir = tempfile::tempdir().unwrap();
     let [one, two] = &free_addresses::<2>();
@@ -101,6 +102,7 @@ fn the_longest_retention_outlasts_the_removal_of_its_broker() {
 /// Regression test: a broker that first ran alone ignored `--join` when restarted, and kept accepting records as a
 /// separate cluster.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_broker_that_was_started_alone_joins_if_it_has_no_topics() {
     let dir = tempfile::tempdir().unwrap();
     let [one, two, three] = &free_addresses::<3>();
@@ -130,6 +132,7 @@ fn a_broker_that_was_started_alone_joins_if_it_has_no_topics() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_broker_with_a_duplicate_id_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
     let [one, two, three] = &free_addresses::<3>();
@@ -148,6 +151,7 @@ fn a_broker_with_a_duplicate_id_does_not_start() {
 
 /// Regression test: the new broker exited, and advised the replacement that had just been made.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_replaced_broker_waits_for_a_leader_if_only_a_stale_broker_answers() {
     let dir = tempfile::tempdir().unwrap();
     let [one, two, three] = &free_addresses::<3>();
@@ -164,6 +168,7 @@ fn a_replaced_broker_waits_for_a_leader_if_only_a_stale_broker_answers() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn brokers_that_all_join_each_other_explain_that_one_must_start_without_join() {
     let dir = tempfile::tempdir().unwrap();
     let [one, two] = &free_addresses::<2>();
@@ -181,6 +186,7 @@ fn brokers_that_all_join_each_other_explain_that_one_must_start_without_join() {
 
 /// Regression test: a topic created before the other brokers joined kept one replica, without a warning.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_topic_gets_its_missing_replicas_when_more_brokers_join() {
     let dir = tempfile::tempdir().unwrap();
     let [one, two, three] = &free_addresses::<3>();
@@ -207,6 +213,7 @@ fn a_topic_gets_its_missing_replicas_when_more_brokers_join() {
 /// Regression test: the surviving broker could recover only the partitions that it had led. For all other partitions,
 /// it still considered a lost broker to be the leader.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn every_partition_with_a_remaining_replica_can_be_recovered() {
     let dir = tempfile::tempdir().unwrap();
     let [one, two, three] = &free_addresses::<3>();

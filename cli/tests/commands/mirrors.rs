@@ -123,6 +123,7 @@ fn records_keep_their_offsets_around_deleted_and_aborted_ones_for_every_reader()
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_promotion_waits_for_the_clients_of_the_source_and_takes_its_last_state() {
     let (_sources, source, target) = two_clusters();
     target.done("mirror create a -c segment_ms=70000");
@@ -165,6 +166,7 @@ fn a_promotion_waits_for_the_clients_of_the_source_and_takes_its_last_state() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn after_a_forced_promotion_groups_and_queues_skip_no_new_record() {
     let (_sources, source, target) = two_clusters();
     source.done("queue create q --topic t --start earliest");

@@ -27,6 +27,7 @@ fn data_of_every_release_is_readable() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn queues_users_and_codecs_of_every_release_are_readable() {
     check("features", &["check"], "cluster-5 killed");
 }

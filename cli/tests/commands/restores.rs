@@ -44,6 +44,7 @@ fn a_group_resumes_at_the_same_record_of_a_restored_topic() {
 
 /// A running member got the whole history again. Then the restore failed, and left the other groups without offsets.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn groups_are_checked_before_the_topic_is_created_and_can_be_restored_later() {
     let broker = Broker::start();
     for (topic, records) in [("t", "a\nb\nc\n"), ("other", "x\ny\nz\n")] {
@@ -75,6 +76,7 @@ fn groups_are_checked_before_the_topic_is_created_and_can_be_restored_later() {
 
 /// The table said 0, although the records behind aborted ones had moved.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_restore_reports_offsets_that_gaps_have_moved() {
     let broker = Broker::start();
     broker.done("topic create t");
@@ -94,6 +96,7 @@ fn a_restore_reports_offsets_that_gaps_have_moved() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn groups_and_queues_may_be_absent_but_not_unsaved() {
     let broker = Broker::start();
     broker.done("topic create t");

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 use tidelog_broker::cluster::create_topics::create_internal;
-use tidelog_broker::config::Settings;
+use tidelog_broker::config::{BrokerConfig, Settings};
 use tidelog_proto::ids::TopicName;
 use tidelog_proto::security::AMQP_TOPIC;
 
@@ -18,14 +18,15 @@ const REMEDY: &str = "remove `default-features = false`";
 fn the_configs_of_missing_parts_are_refused_unless_they_turn_them_off() {
     let refusal = |key, value| {
         let mut settings = Settings::default();
+        settings.set_flag("data_dir", "data").unwrap();
         settings.set_flag(key, value).unwrap();
-        unserved_config(&settings).map(|error| error.to_string())
+        unserved_config(&settings, &BrokerConfig::new(&settings).unwrap()).map(|error| error.to_string())
     };
     for (key, value) in [
         ("kafka", "true"),
         ("amqp_history_bytes", "2MiB"),
         ("web_listen", "127.0.0.1:0"),
-        ("jwt_issuer", "https://issuer.invalid"),
+        ("jwt_user_claim", "email"),
         ("mirror_sources_dir", "sources"),
         ("alert_webhook", "http://127.0.0.1:1/"),
     ] {

@@ -39,6 +39,25 @@ fn simulate(seed: u64, options: &[&str], dir: &Path, name: &str) -> bool {
     output.status.success()
 }
 
+/// Simulates the seeds from `from` on until one can be judged, and returns that one.
+fn first_judged_seed(from: u64, options: &[&str], dir: &Path) -> u64 {
+    let judged = (from..=from + IDLE_MAX).find(|seed| simulate(*seed, options, dir, "first"));
+    judged.unwrap_or_else(|| panic!("{options:?}: no seed from {from} on proves anything"))
+}
+
+/// Checks that a second run of a seed writes the same history and trace.
+fn repeat(from: u64, options: &[&str]) {
+    let dir = tempfile::tempdir().unwrap();
+    let seed = first_judged_seed(from, options, dir.path());
+    simulate(seed, options, dir.path(), "second");
+    for kind in ["history", "trace"] {
+        let [first, second] =
+            ["first", "second"].map(|name| fs::read(dir.path().join(format!("{seed}-{name}.{kind}"))).unwrap());
+        assert!(!first.is_empty(), "seed {seed} {options:?}: the {kind} is empty");
+        assert!(first == second, "seed {seed} {options:?}: the {kind} differs between two runs");
+    }
+}
+
 /// Checks that none of the first seeds violates a guarantee, and that at least one can be judged.
 fn simulate_first(count: u64, options: &[&str]) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
@@ -72,13 +91,33 @@ fn simulated_clusters_keep_all_guarantees_under_faults() {
 }
 
 #[test]
-fn amqp_clients_get_each_confirmed_message_under_faults() {
-    simulate_first(1, &["--amqp"]);
+#[ignore = "slow; `just slow` runs it"]
+fn one_seed_of_queues_keeps_all_guarantees() {
+    first_judged_seed(0, &["--queues"], tempfile::tempdir().unwrap().path());
 }
 
 #[test]
-fn a_mirror_copies_each_record_to_its_offset_under_faults() {
-    simulate_first(1, &["--mirror"]);
+#[ignore = "slow; `just slow` runs it"]
+fn one_seed_of_transactions_keeps_all_guarantees() {
+    first_judged_seed(0, &["--transactions"], tempfile::tempdir().unwrap().path());
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn one_seed_of_accounts_with_a_store_keeps_all_guarantees() {
+    first_judged_seed(0, &["--accounts", "--tiered"], tempfile::tempdir().unwrap().path());
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn one_seed_of_amqp_clients_keeps_all_guarantees() {
+    first_judged_seed(0, &["--amqp"], tempfile::tempdir().unwrap().path());
+}
+
+#[test]
+#[ignore = "slow; `just slow` runs it"]
+fn one_seed_of_a_mirror_keeps_all_guarantees() {
+    first_judged_seed(0, &["--mirror"], tempfile::tempdir().unwrap().path());
 }
 
 #[test]
@@ -108,23 +147,15 @@ fn tiered_transactions_survive_a_failing_store() {
 
 #[test]
 #[ignore = "slow; `just slow` runs it"]
-fn a_seed_keeps_all_guarantees_and_reproduces_its_history_and_trace() {
-    let dir = tempfile::tempdir().unwrap();
-    let seeds = 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED);
-    for (seed, options) in seeds.flat_map(|seed| MODES.map(|options| (seed, options))) {
-        let judged = (seed..=seed + IDLE_MAX).find(|seed| simulate(*seed, options, dir.path(), "first"));
-        let seed = judged.unwrap_or_else(|| panic!("{options:?}: no seed from {seed} on proves anything"));
-        simulate(seed, options, dir.path(), "second");
-        for kind in ["history", "trace"] {
-            let [first, second] =
-                ["first", "second"].map(|name| dir.path().join(format!("{seed}-{name}.{kind}"))).map(|path| {
-                    let bytes = fs::read(&path).unwrap();
-                    fs::remove_file(path).unwrap();
-                    bytes
-                });
-            assert!(!first.is_empty(), "seed {seed} {options:?}: the {kind} is empty");
-            assert!(first == second, "seed {seed} {options:?}: the {kind} differs between two runs");
-        }
+fn one_seed_of_groups_keeps_all_guarantees_and_repeats_exactly() {
+    repeat(0, &[]);
+}
+
+#[test]
+#[ignore = "takes long; `just long` runs it"]
+fn a_seed_of_each_mode_repeats_exactly() {
+    for seed in 0..number("TIDELOG_CLUSTER_REPEATED").unwrap_or(REPEATED) {
+        MODES.iter().for_each(|options| repeat(seed, options));
     }
 }
 

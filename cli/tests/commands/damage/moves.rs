@@ -23,6 +23,7 @@ fn cluster_with_log_on(brokers: &str) -> DevCluster {
 
 /// Regression: the replica that stayed was not read, so the only intact copies were deleted.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_last_replica_is_repaired_before_the_others_go() {
     let cluster = cluster_with_log_on("1,2,3");
     let segments = || Some(files(&cluster.log_dir(1, 0), "log")).filter(|segments| segments.len() > 2);
@@ -33,6 +34,7 @@ fn the_last_replica_is_repaired_before_the_others_go() {
 
 /// Regression: the new replicas counted as possible copies, so readers and the command waited without a word.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_move_names_the_damage_that_blocks_it_and_continues_after_its_deletion() {
     let cluster = cluster_with_log_on("1");
     flip(&files(&cluster.log_dir(1, 0), "log")[0], 8000);
@@ -49,6 +51,7 @@ fn a_move_names_the_damage_that_blocks_it_and_continues_after_its_deletion() {
 
 /// Regression: the new replicas waited for the damaged entry, which the leader kept for them.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_move_passes_damage_whose_records_are_in_the_store() {
     let cluster = cluster_with_log_on("1");
     poll("the topic is tiered", || (cluster.run("topic alter t -c tiered=true").code == 0).then_some(()));
@@ -63,6 +66,7 @@ fn a_move_passes_damage_whose_records_are_in_the_store() {
 
 /// Regression: a compacted segment has no repair, so the move and all readers waited for good.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_compacted_replica_with_damage_gives_way_to_an_intact_one() {
     let cluster = DevCluster::up_with(3, "cleanup_interval_ms=100");
     cluster.done("topic create t -p 1 -r 3 -c cleanup_policy=compact -c segment_ms=100 -c max_compaction_lag_ms=100");

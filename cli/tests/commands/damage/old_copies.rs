@@ -46,6 +46,7 @@ fn write_and_restore(cluster: &DevCluster, third: Broker, copy: &Path) {
 
 /// Regression: the copy was accepted unless the broker had restarted since, and elected a leader without the records.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_broker_from_a_snapshot_is_rejected_by_one_that_has_seen_it_later() {
     let (cluster, [mut second, third]) = three_brokers();
     let copy = snapshot(&cluster, &third);
@@ -63,6 +64,7 @@ fn a_broker_from_a_snapshot_is_rejected_by_one_that_has_seen_it_later() {
 
 /// Regression: the only broker with the records truncated them, and the cluster was healthy.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn records_that_a_restored_majority_lacks_are_kept_and_reported() {
     let (cluster, [second, third]) = three_brokers();
     drop(second);
@@ -296,6 +298,7 @@ fn a_failed_leader_that_was_moved_away_keeps_only_its_unacknowledged_records() {
 
 /// Regression: the lost brokers formed a second cluster under the same id, and took writes.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn lost_brokers_that_return_after_a_forced_recovery_are_fenced() {
     let (cluster, lost) = three_brokers();
     cluster.done("dev kill 1");
@@ -317,6 +320,7 @@ fn lost_brokers_that_return_after_a_forced_recovery_are_fenced() {
 
 /// Regression: a remaining broker whose metadata were ahead of the recovered ones could rejoin only without its records.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_founder_that_is_ahead_of_a_forced_recovery_rejoins_with_its_partitions() {
     let (cluster, [second, third]) = three_brokers();
     let all = Shell::at(&cluster.bootstrap());

@@ -14,6 +14,7 @@ use crate::dev_cluster::DevCluster;
 
 /// Regression: the recovery asked only the targets of the move, and chose one that had hardly begun to copy.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_recovery_during_a_move_chooses_the_complete_replica_that_is_leaving() {
     let cluster = DevCluster::up_with(3, "reassignment_rate_bytes=1024");
     cluster.done("topic create t -p 1 -r 2");
@@ -43,6 +44,7 @@ fn a_recovery_during_a_move_chooses_the_complete_replica_that_is_leaving() {
 
 /// Regression: the removal waited without a word, and the recovery named no way on.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn commands_name_the_partitions_that_a_lost_broker_blocks() {
     let cluster = DevCluster::up(3);
     cluster.done("topic create t -p 1 -r 1");
@@ -62,6 +64,7 @@ fn commands_name_the_partitions_that_a_lost_broker_blocks() {
 
 /// Regression: only the run that recovered a partition checked its groups, so no repetition could move one.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_group_is_moved_back_although_its_partition_needs_no_recovery() {
     let broker = Broker::start();
     broker.done("topic create t -p 1");

@@ -38,6 +38,7 @@ fn recover_after(cluster: &DevCluster, damage: impl FnOnce(&Path)) -> String {
 
 /// Regression: a copy onto an earlier copy, as by rsync without `--delete`, kept the partition offline.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn segments_below_the_log_start_are_ignored() {
     let cluster = lone_replica();
     let dir = cluster.log_dir(1, 0);
@@ -54,6 +55,7 @@ fn segments_below_the_log_start_are_ignored() {
 
 /// Regression: every command refused, and health advised deleting the topic.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_partition_continues_after_all_replicas_have_lost_their_oldest_segment() {
     let cluster = DevCluster::up_with(3, "alert_after_ms=1000");
     cluster.done("topic create t -p 1 -c segment_bytes=16384");
@@ -77,6 +79,7 @@ fn a_partition_continues_after_all_replicas_have_lost_their_oldest_segment() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_replica_without_its_checkpoint_keeps_all_records() {
     let cluster = lone_replica();
     let shown = recover_after(&cluster, |dir| fs::write(dir.join("checkpoint"), "").unwrap());
@@ -85,6 +88,7 @@ fn a_replica_without_its_checkpoint_keeps_all_records() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_replica_without_its_snapshots_keeps_all_records_and_repeats_jobs() {
     let cluster = lone_replica();
     let first = files(&cluster.log_dir(1, 0), "log").remove(0);
@@ -96,6 +100,7 @@ fn a_replica_without_its_snapshots_keeps_all_records_and_repeats_jobs() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_replica_with_a_gap_keeps_the_newer_records_and_deletes_no_file() {
     let cluster = lone_replica();
     let shown = recover_after(&cluster, |dir| remove_segment(&files(dir, "log")[1]));
@@ -105,6 +110,7 @@ fn a_replica_with_a_gap_keeps_the_newer_records_and_deletes_no_file() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_replica_whose_last_segment_was_cut_keeps_the_records_before_the_cut() {
     let cluster = lone_replica();
     let shown = recover_after(&cluster, |dir| {
@@ -117,6 +123,7 @@ fn a_replica_whose_last_segment_was_cut_keeps_the_records_before_the_cut() {
 
 /// Regression: the error advised an empty directory, although no other broker had the data.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_single_broker_with_damaged_votes_or_metadata_starts_after_an_offline_recovery() {
     let cluster = lone_replica();
     let first = files(&cluster.log_dir(1, 0), "log").remove(0);
@@ -152,6 +159,7 @@ fn a_single_broker_with_damaged_votes_or_metadata_starts_after_an_offline_recove
 
 /// Regression: after a power loss that took the last records, without a word.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_deleted_append_journal_is_reported() {
     let cluster = DevCluster::up(1);
     cluster.done("topic create t -p 2");
@@ -172,6 +180,7 @@ fn a_deleted_append_journal_is_reported() {
 
 /// Regression: the dry run said that no record was lost, and the recovery then failed.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_replica_without_any_segment_continues_empty() {
     let cluster = lone_replica();
     let shown = recover_after(&cluster, |dir| files(dir, "log").iter().for_each(|segment| remove_segment(segment)));
@@ -185,6 +194,7 @@ fn a_replica_without_any_segment_continues_empty() {
 
 /// Regression: the list of the objects was lost with the snapshots, and the partition began at its local start.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_tiered_replica_without_its_snapshots_keeps_its_objects() {
     let cluster = lone_replica();
     let first = files(&cluster.log_dir(1, 0), "log").remove(0);
@@ -198,6 +208,7 @@ fn a_tiered_replica_without_its_snapshots_keeps_its_objects() {
 
 /// Regression: consumers and uploads stopped for good at the gap that the records without an object had left.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_tiered_replica_without_its_segments_continues_from_its_objects() {
     let cluster = lone_replica();
     poll("the topic is tiered", || (cluster.run("topic alter t -c tiered=true").code == 0).then_some(()));
@@ -212,6 +223,7 @@ fn a_tiered_replica_without_its_segments_continues_from_its_objects() {
 
 /// Regression: the log had been closed cleanly, so the dry run did not read it.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_dry_run_of_an_offline_recovery_reports_damaged_metadata() {
     let cluster = lone_replica();
     cluster.done("dev down");

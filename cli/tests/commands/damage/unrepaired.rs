@@ -18,6 +18,7 @@ pub(super) fn lone_replica() -> DevCluster {
 
 /// Regression: consumers waited without a word, and no alert fired.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn damage_without_a_copy_is_reported_with_its_offsets_and_can_be_skipped() {
     let cluster = lone_replica();
     flip(&files(&cluster.log_dir(1, 0), "log")[0], 8000);
@@ -35,6 +36,7 @@ fn damage_without_a_copy_is_reported_with_its_offsets_and_can_be_skipped() {
 
 /// Regression: a start reads old entries for their terms, and failed if one of them was damaged.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_lone_replica_starts_with_damage_in_all_its_sealed_segments() {
     let cluster = lone_replica();
     let mut sealed = files(&cluster.log_dir(1, 0), "log");
@@ -53,6 +55,7 @@ fn a_lone_replica_starts_with_damage_in_all_its_sealed_segments() {
 
 /// Regression: the start searched the end of the snapshot's last entry, and kept the partition offline.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_lone_replica_starts_after_a_crash_with_damage_at_the_end_of_its_last_sealed_segment() {
     let cluster = lone_replica();
     let dir = cluster.log_dir(1, 0);
@@ -66,6 +69,7 @@ fn a_lone_replica_starts_after_a_crash_with_damage_at_the_end_of_its_last_sealed
 
 /// Regression: the entry counted as deleted, so nothing let the uploads pass it.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_damaged_first_entry_stops_no_upload() {
     let cluster = lone_replica();
     flip(&files(&cluster.log_dir(1, 0), "log")[0], 106);
@@ -79,6 +83,7 @@ fn a_damaged_first_entry_stops_no_upload() {
 
 /// Regression: the damage hid the records up to the next index entry, and kept the log closed after a crash.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn damage_in_the_last_segment_costs_only_its_batch_even_after_a_crash() {
     let cluster = DevCluster::up(1);
     cluster.done("topic create t -p 1 -r 1");
@@ -99,6 +104,7 @@ fn damage_in_the_last_segment_costs_only_its_batch_even_after_a_crash() {
 
 /// Regression: a failed read also discarded the intact records before the damage.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_queue_delivers_all_records_before_a_damaged_one() {
     let cluster = lone_replica();
     let segments = files(&cluster.log_dir(1, 0), "log");
@@ -114,6 +120,7 @@ fn a_queue_delivers_all_records_before_a_damaged_one() {
 
 /// Regression: the snapshot stopped its replica at every attempt to delete the segments.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn damaged_snapshots_stop_neither_the_replica_nor_its_retention() {
     let cluster = lone_replica();
     let dir = cluster.log_dir(1, 0);
@@ -128,6 +135,7 @@ fn damaged_snapshots_stop_neither_the_replica_nor_its_retention() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_broker_repairs_its_small_files_or_names_the_remedy() {
     let cluster = DevCluster::up(1);
     let starts_with_damaged = |names: [&str; 2]| {

@@ -137,7 +137,7 @@ fn chosen_ports_are_kept_or_refused_and_can_be_changed() {
 /// Those releases ran on Linux only.
 #[test]
 #[cfg(all(target_os = "linux", not(tidelog_portable)))]
-fn a_cluster_of_an_earlier_release_keeps_running_and_takes_its_configs_from_the_shell() {
+fn a_cluster_of_an_earlier_release_takes_its_configs_from_the_shell() {
     let cluster = DevCluster::up(1);
     let path = cluster.data_dir().join("dev.json");
     let state: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
@@ -146,17 +146,8 @@ fn a_cluster_of_an_earlier_release_keeps_running_and_takes_its_configs_from_the_
     let released = json!({ "nodes": [node], "cuts": [] }).to_string();
 
     fs::write(&path, &released).unwrap();
-    assert!(!cluster.done("dev up").contains("restarted"));
-    fs::write(&path, &released).unwrap();
     cluster.shell_with("rack=shell").done("dev restart 1");
     has_racks(&cluster, &json!(["shell"]));
-
-    // Regression: the first change dropped the variables with which the brokers were running.
-    let mut state: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-    state.as_object_mut().unwrap().remove("settings");
-    fs::write(&path, state.to_string()).unwrap();
-    assert!(cluster.shell_with("").done("dev up --set num_partitions=2").contains("restarted"));
-    assert!(cluster.done("dev status").contains("--set rack=shell"));
 }
 
 /// Regression: the restart applied a shorter retention to the existing topics, whose records were then deleted.

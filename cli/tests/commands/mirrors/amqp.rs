@@ -72,6 +72,7 @@ fn await_blocked(broker: &Broker, connections: usize) {
 
 /// Regression test: the standby took the message for unroutable, so it confirmed and dropped it.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_resting_queue_refuses_amqp_messages_and_backups_say_that_they_lack_it() {
     let (_sources, source, target) = two_clusters();
     source.done("queue create q --topic t");
@@ -103,6 +104,7 @@ pub(super) fn subscribers(names: &[&str]) -> Value {
 /// Regression test: letters without a route were dropped while the copies rested, once those were declared, with the
 /// mirror, and between two bindings of the import.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn dead_letters_wait_for_all_bindings_of_the_copied_queues() {
     let (_sources, source, target) = two_clusters();
     let names = ["a", "b", "c", "d", "e"];
@@ -133,6 +135,7 @@ fn dead_letters_wait_for_all_bindings_of_the_copied_queues() {
 
 /// Regression test: an unrelated or outdated file ended the wait, so queues without bindings missed confirmed messages.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn an_import_of_restored_queues_ends_the_wait_for_bindings() {
     let (_sources, source, target) = two_clusters();
     import(&source, &subscribers(&["jobs", "temporary"]), "");
@@ -156,6 +159,7 @@ fn an_import_of_restored_queues_ends_the_wait_for_bindings() {
 
 /// Regression test: a message was confirmed as soon as one subscriber had bound its queue, and the others missed it.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn publishers_wait_until_all_subscribers_have_bound_their_promoted_queues() {
     let (_sources, source, target) = two_clusters();
     import(&source, &subscribers(&["early", "late"]), "");
@@ -181,6 +185,7 @@ fn publishers_wait_until_all_subscribers_have_bound_their_promoted_queues() {
 
 /// Regression test: the virtual host that came first took the usual name, with the messages of the other.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_promoted_queue_keeps_its_spare_name() {
     let (_sources, source, target) = two_clusters();
     let file = source.file("shop.json", json!({ "vhosts": [{ "name": "shop" }] }).to_string());
@@ -202,6 +207,7 @@ fn a_promoted_queue_keeps_its_spare_name() {
 
 /// Regression test: an outdated file ended the wait as soon as a client had declared the missing queue.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_queue_that_no_file_has_named_keeps_publishers_waiting() {
     let (_sources, source, target) = two_clusters();
     import(&source, &subscribers(&["new", "old"]), "");
@@ -221,6 +227,7 @@ fn a_queue_that_no_file_has_named_keeps_publishers_waiting() {
 
 /// Regression test: only the queues whose topic AMQP had created were waited for.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn publishers_wait_for_the_native_queues_that_had_bindings_and_for_no_others() {
     let (_sources, source, target) = two_clusters();
     source.done("queue create bound --topic t");
@@ -243,6 +250,7 @@ fn publishers_wait_for_the_native_queues_that_had_bindings_and_for_no_others() {
 
 /// Regression test: publishers that had left kept their places, until the import could no longer connect.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn waiting_messages_outlast_their_connections_without_their_places() {
     let (_sources, source, target) = two_clusters();
     import(&source, &subscribers(&["jobs"]), "");
@@ -278,6 +286,7 @@ fn promoted_standby(configs: &str) -> Broker {
 
 /// Regression test: waiting publishers took all places, so the import that they waited for could not connect.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn waiting_publishers_leave_places_for_the_import() {
     for limit in ["connections_max=20", "connections_per_ip_max=20"] {
         let target = promoted_standby(limit);
@@ -299,6 +308,7 @@ fn waiting_publishers_leave_places_for_the_import() {
 
 /// Regression test: other clients took the places that the waiting publishers had left for the import.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn waiting_publishers_give_way_at_the_limit_of_connections_and_keep_their_messages() {
     let memory = 1 << 20;
     let configs = format!("connections_max=20 handshake_timeout_ms=60000 connection_in_flight_bytes_max={memory}");
@@ -316,6 +326,7 @@ fn waiting_publishers_give_way_at_the_limit_of_connections_and_keep_their_messag
 
 /// Regression test: the log had a line for only one of the channels, and no number of messages.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_broker_that_stops_logs_how_many_waiting_messages_it_drops() {
     let target = promoted_standby("");
     let mut publishers = Vec::new();

@@ -22,6 +22,7 @@ fn await_report(target: &Shell, expected: &[Value]) -> Run {
 
 /// Regression: an application of Kafka Streams was promoted without its state, and no command said so.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_promotion_stops_at_a_loss_until_its_kind_is_accepted() {
     let (_sources, source, target) = two_clusters();
     for topic in ["app-counts-changelog", "rates", "unused"] {
@@ -48,6 +49,7 @@ fn a_promotion_stops_at_a_loss_until_its_kind_is_accepted() {
 
 /// Regression: after one test read on the standby, the group repeated all later records without a word.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_group_that_commits_on_both_sides_is_reported_until_it_is_deleted_here() {
     let (_sources, source, target) = two_clusters();
     source.done("consume t --group billing -o start -n 1");
@@ -67,6 +69,7 @@ fn a_group_that_commits_on_both_sides_is_reported_until_it_is_deleted_here() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_forced_promotion_prints_the_last_report_and_stops_at_nothing() {
     let (_sources, source, target) = two_clusters();
     source.done("topic create app-counts-changelog -p 1");
@@ -81,6 +84,7 @@ fn a_forced_promotion_prints_the_last_report_and_stops_at_nothing() {
 
 /// Regression: a standby that had restarted during the outage of its source promoted without a word.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_last_report_outlasts_a_restart() {
     let (sources, source, target) = two_clusters();
     source.done("topic create app-counts-changelog -p 1");

@@ -12,6 +12,7 @@ use crate::http::get;
 use crate::topics::config;
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_mirror_that_cannot_work_is_refused_with_its_cause() {
     let (sources, source, target) = two_clusters();
     let [nowhere] = free_addresses();
@@ -39,6 +40,7 @@ fn a_mirror_that_cannot_work_is_refused_with_its_cause() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn records_that_were_deleted_before_their_copy_are_passed_only_on_request() {
     let (sources, source, target) = two_clusters();
     target.done("mirror create a --own-retention");
@@ -61,6 +63,7 @@ fn records_that_were_deleted_before_their_copy_are_passed_only_on_request() {
 
 /// Regression: ordinary retention at the source stopped the first copy of a large topic.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_first_copy_passes_what_the_source_deletes_meanwhile() {
     let (sources, source, target) = two_clusters();
     // At this rate, the copy cannot reach the last record.
@@ -76,6 +79,7 @@ fn a_first_copy_passes_what_the_source_deletes_meanwhile() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_source_that_returns_is_followed_unless_it_has_diverged_or_is_another() {
     let (sources, source, target) = two_clusters();
     target.done("mirror create a");
@@ -111,6 +115,7 @@ fn a_source_that_returns_is_followed_unless_it_has_diverged_or_is_another() {
 
 /// Regression test: a running Streams application stopped the mirror, and any deleted topic blocked its promotion.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn neither_a_purged_repartition_topic_nor_a_deleted_topic_needs_an_operator() {
     let (sources, source, target) = two_clusters();
     source.done("topic create app-repartition -p 1 -c retention_ms=none");
@@ -128,6 +133,7 @@ fn neither_a_purged_repartition_topic_nor_a_deleted_topic_needs_an_operator() {
 
 /// Regression test: the mirror stayed paused, so it never looked at the source again.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_forced_promotion_of_a_paused_mirror_names_what_it_has_left_behind() {
     let (_sources, source, target) = two_clusters();
     target.done("mirror create a");
@@ -145,6 +151,7 @@ fn a_forced_promotion_of_a_paused_mirror_names_what_it_has_left_behind() {
 
 /// Regression test: until the mirror had stopped, groups and queues followed the source past copied records.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn groups_and_queues_do_not_follow_a_source_that_is_shorter_than_the_copy() {
     let (sources, source, target) = two_clusters();
     source.done("queue create q --topic t");
@@ -173,6 +180,7 @@ fn groups_and_queues_do_not_follow_a_source_that_is_shorter_than_the_copy() {
 
 /// Regression test: the group followed a source that had grown again, and the queue that it had lost was removed.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_source_that_has_diverged_during_a_pause_moves_no_group_and_removes_no_queue() {
     let (sources, source, target) = two_clusters();
     source.done("queue create q --topic t");
@@ -214,6 +222,7 @@ fn a_source_that_has_diverged_during_a_pause_moves_no_group_and_removes_no_queue
 
 /// Regression test: the promotion showed a lag of 0, and no sign of the missing queue.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_forced_promotion_names_the_queues_that_lack_something() {
     let (_sources, source, target) = two_clusters();
     source.done("queue create taken --topic t --dead-letter-topic none");

@@ -5,6 +5,7 @@ use tidelog_testkit::poll;
 use super::{await_end, two_clusters};
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_chain_of_mirrors_works_but_nothing_leads_back_to_its_origin() {
     let (sources, first, second) = two_clusters();
     let third = sources.start("c");
@@ -20,6 +21,7 @@ fn a_chain_of_mirrors_works_but_nothing_leads_back_to_its_origin() {
 
 /// Regression test: with a route in each direction, 3 records became 717 in 8 s.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_route_against_a_running_one_is_refused_unless_their_filters_differ() {
     let (_sources, first, second) = two_clusters();
     for (topic, filter) in [("empty", ""), ("t", "--filter 'value < 2'")] {

@@ -8,6 +8,7 @@ use crate::broker::Broker;
 
 /// Regression test: a backlog is copied within seconds, so jobs that shared a message ID counted as duplicates.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn copied_jobs_are_no_duplicates_of_each_other() {
     let (_sources, source, target) = two_clusters();
     source.done("topic create jobs -p 1");
@@ -21,6 +22,7 @@ fn copied_jobs_are_no_duplicates_of_each_other() {
 
 /// Regression test: one delayed job made all later ones run again, even a cancelled one.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_promotion_repeats_no_settled_job_and_keeps_attempts() {
     let (_sources, source, target) = two_clusters();
     source.done("queue create q --topic t -c attempts_max=3 -c backoff_ms=0");
@@ -47,6 +49,7 @@ fn a_promotion_repeats_no_settled_job_and_keeps_attempts() {
 
 /// Regression test: the promotion ignored workers, and the queue kept the ID of the deleted topic.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_queue_waits_for_its_workers_at_the_source_and_follows_its_dead_letter_topic() {
     let (_sources, source, target) = two_clusters();
     source.done("queue create idle --topic t");
@@ -72,6 +75,7 @@ fn a_queue_waits_for_its_workers_at_the_source_and_follows_its_dead_letter_topic
 
 /// Regression test: the other queue then passed jobs whose dead letters were no longer copied.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_shared_dead_letter_topic_is_promoted_with_all_its_queues() {
     let (_sources, source, target) = two_clusters();
     source.done("topic create u -p 1");
@@ -86,6 +90,7 @@ fn a_shared_dead_letter_topic_is_promoted_with_all_its_queues() {
 
 /// Regression test: only running queues kept their jobs from compaction.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn compaction_keeps_the_jobs_that_a_resting_queue_holds() {
     let sources = Sources::new();
     let source = sources.start("a");
@@ -109,6 +114,7 @@ fn compaction_keeps_the_jobs_that_a_resting_queue_holds() {
 
 /// Regression test: the settled jobs counted as waiting again, and pushed the open one out.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_limit_drops_no_copied_job_until_later_records_exceed_it() {
     let (_sources, source, target) = two_clusters();
     source.done("topic create jobs -p 1");
@@ -127,6 +133,7 @@ fn a_limit_drops_no_copied_job_until_later_records_exceed_it() {
 
 /// Regression test: the deleted schedule ticked after the promotion, and the old queue kept the name of a new one.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_queues_of_a_deleted_topic_lose_their_schedules_and_give_way_to_namesakes() {
     let (_sources, source, target) = two_clusters();
     source.done("topic create u -p 1");
@@ -145,6 +152,7 @@ fn the_queues_of_a_deleted_topic_lose_their_schedules_and_give_way_to_namesakes(
 
 /// Regression test: the promoted queue had no dead-letter topic, so it dropped the jobs that failed.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_queue_keeps_new_dead_letters_if_its_old_ones_are_excluded() {
     let (_sources, source, target) = two_clusters();
     source.done("queue create q --topic t --start earliest -c attempts_max=1");
@@ -159,6 +167,7 @@ fn a_queue_keeps_new_dead_letters_if_its_old_ones_are_excluded() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_failed_job_runs_again_unless_its_dead_letter_is_copied() {
     let (_sources, source, target) = two_clusters();
     source.done("queue create q --topic t -c attempts_max=1");

@@ -19,6 +19,7 @@ fn topics(broker: &Broker) -> Vec<String> {
 
 /// Regression test: a binding that was newer than the saved definitions lost confirmed messages.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_standby_refuses_the_clients_of_its_source_until_it_has_their_bindings() {
     let (_sources, source, target) = two_clusters();
     import(&source, &subscribers(&["early"]), "");
@@ -46,6 +47,7 @@ fn a_standby_refuses_the_clients_of_its_source_until_it_has_their_bindings() {
 
 /// Regression test: their copies piled up, and one that was declared again stopped the mirror and blocked its name.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_standby_follows_the_deletion_of_amqp_queues_only() {
     let (_sources, source, target) = two_clusters();
     let queues = json!({ "queues": [{ "name": "cache", "auto_delete": true }, { "name": "lasting" }] });
@@ -65,6 +67,7 @@ fn a_standby_follows_the_deletion_of_amqp_queues_only() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_way_back_works_three_times_and_undoes_no_deletion() {
     let (_sources, a, b) = two_clusters();
     a.done("queue create q --topic t");
@@ -94,6 +97,7 @@ fn the_way_back_works_three_times_and_undoes_no_deletion() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_way_back_deletes_nothing_that_the_source_lacks_unless_that_is_accepted() {
     let (_sources, a, b) = two_clusters();
     b.done("topic create t -p 1");
@@ -115,6 +119,7 @@ fn the_way_back_deletes_nothing_that_the_source_lacks_unless_that_is_accepted() 
 
 /// Regression test: a source that kept moving delayed messages never became idle, and its way back reported losses.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_frozen_source_leaves_its_delayed_messages_and_its_ticks_to_the_standby() {
     let (_sources, a, b) = two_clusters();
     import(&a, &subscribers(&["due"]), "");
@@ -149,6 +154,7 @@ fn a_frozen_source_leaves_its_delayed_messages_and_its_ticks_to_the_standby() {
 
 /// Regression test: the standby deleted the queue, so its messages were in neither queue after a failover.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_deleted_queue_stays_until_the_other_queues_are_copied() {
     let (_sources, source, target) = two_clusters();
     import(&source, &subscribers(&["delay", "work"]), "");
@@ -173,6 +179,7 @@ fn a_deleted_queue_stays_until_the_other_queues_are_copied() {
 
 /// Regression test: the standby took the absence of a queue for its deletion.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_source_from_an_old_snapshot_makes_the_standby_delete_nothing() {
     let (sources, source, target) = two_clusters();
     import(&source, &subscribers(&["early"]), "");
@@ -195,6 +202,7 @@ fn a_source_from_an_old_snapshot_makes_the_standby_delete_nothing() {
 
 /// Regression test: the frozen original of a queue that the other side had finished and deleted ran its jobs again.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_switch_back_stops_at_a_queue_that_the_source_has_deleted() {
     let (_sources, a, b) = two_clusters();
     import(&a, &subscribers(&["gone"]), "");
@@ -210,6 +218,7 @@ fn the_switch_back_stops_at_a_queue_that_the_source_has_deleted() {
 
 /// Regression test: the standby followed the deletion, although it had the only copy of confirmed messages.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_copy_with_messages_that_the_source_has_lost_outlasts_the_deletion_of_its_queue() {
     let (sources, source, target) = two_clusters();
     import(&source, &subscribers(&["pay"]), "");
@@ -236,6 +245,7 @@ fn a_copy_with_messages_that_the_source_has_lost_outlasts_the_deletion_of_its_qu
 
 /// Regression test: each restart of a consumer with an auto-delete queue made the standby unhealthy.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_standby_replaces_the_copy_of_a_queue_without_an_alert() {
     let (_sources, source, target) = two_clusters();
     import(&source, &subscribers(&["cache"]), "");

@@ -124,6 +124,7 @@ fn lose_a_cluster(store: &Store) -> String {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn one_command_restores_a_cluster_that_has_lost_its_disks() {
     let store = Store::new();
     let definitions = lose_a_cluster(&store);
@@ -163,6 +164,7 @@ fn one_command_restores_a_cluster_that_has_lost_its_disks() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_deleted_topic_returns_and_damage_to_its_objects_is_found() {
     let store = Store::new();
     let broker = store.cluster();
@@ -196,6 +198,7 @@ fn a_deleted_topic_returns_and_damage_to_its_objects_is_found() {
 
 /// Regression: the owner had deleted manifests of the lost cluster, whose next restore then had empty partitions.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_cluster_that_was_taken_over_names_its_owner() {
     let store = Store::new();
     lose_a_cluster(&store);
@@ -215,6 +218,7 @@ fn a_cluster_that_was_taken_over_names_its_owner() {
 
 /// Regression: the new owner's retention deleted the objects of a cluster that was in use.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_objects_of_a_running_cluster_cannot_be_taken_over() {
     let store = Store::new();
     let running = store.cluster();
@@ -241,6 +245,7 @@ fn the_objects_of_a_running_cluster_cannot_be_taken_over() {
 
 /// Regression: the restored topic had a new ID, for which the former cluster found no owner.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_topic_that_was_taken_over_stays_fenced_after_its_deletion_and_restore() {
     let store = Store::new();
     let former = store.cluster();
@@ -269,6 +274,7 @@ fn a_topic_that_was_taken_over_stays_fenced_after_its_deletion_and_restore() {
 
 /// Regression: both had looked for an owner before they watched the heartbeat, and each then deleted the other's records.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn two_clusters_cannot_take_over_at_the_same_time() {
     let store = Store::new();
     lose_a_cluster(&store);
@@ -280,6 +286,7 @@ fn two_clusters_cannot_take_over_at_the_same_time() {
 
 /// Regression: the purge of the deleted topic erased the one that the second restore had created.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn objects_that_a_topic_has_taken_over_return_only_with_that_topic() {
     let store = Store::new();
     lose_a_cluster(&store);
@@ -298,6 +305,7 @@ fn objects_that_a_topic_has_taken_over_return_only_with_that_topic() {
 
 /// Regression: the retention of the owner deleted the records of the earlier copy.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn an_owner_spares_the_objects_that_another_topic_reads() {
     let store = Store::new();
     lose_a_cluster(&store);
@@ -321,6 +329,7 @@ fn an_owner_spares_the_objects_that_another_topic_reads() {
 
 /// Regression: the topic took over, and later purged, records that it could not read.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_drill_cannot_take_over_what_was_uploaded_after_it() {
     let store = Store::new();
     let old = store.cluster();
@@ -350,6 +359,7 @@ fn a_drill_cannot_take_over_what_was_uploaded_after_it() {
 
 /// Regression: only the last step of a chain of restores counted.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn an_owner_spares_the_objects_that_a_topic_reads_through_another_cluster() {
     let store = Store::new();
     lose_a_cluster(&store);
@@ -373,6 +383,7 @@ fn an_owner_spares_the_objects_that_a_topic_reads_through_another_cluster() {
 
 /// Regression: both restores reported no loss.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_restore_warns_of_objects_that_are_deleted() {
     let store = Store::new();
     lose_a_cluster(&store);
@@ -390,6 +401,7 @@ fn a_restore_warns_of_objects_that_are_deleted() {
 
 /// Regression: only the first run looked for objects, and only for the oldest.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_restore_warns_of_any_missing_object_or_manifest() {
     let store = Store::new();
     let old = store.cluster();
@@ -419,6 +431,7 @@ fn a_restore_warns_of_any_missing_object_or_manifest() {
 
 /// Regression: local retention then deleted the last intact copy.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn an_object_that_fails_its_verification_is_uploaded_again_from_the_tail() {
     let store = Store::new();
     let broker = store.cluster();
@@ -437,6 +450,7 @@ fn an_object_that_fails_its_verification_is_uploaded_again_from_the_tail() {
 
 /// Regression: a synced copy of a bucket had all objects but no manifest, and restored empty topics.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_restore_without_manifests_follows_the_objects_and_names_a_gap() {
     let store = Store::new();
     let old = store.cluster();
@@ -465,6 +479,7 @@ fn a_restore_without_manifests_follows_the_objects_and_names_a_gap() {
 
 /// Regression: the restore counted no loss, although a saved group had read further.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_restore_counts_what_a_group_had_read_as_lost() {
     let store = Store::new();
     let old = store.cluster();
@@ -486,6 +501,7 @@ fn a_restore_counts_what_a_group_had_read_as_lost() {
 
 /// Regression: the restore reported no loss.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_restore_continues_an_old_manifest_and_warns_of_a_missing_folder_or_offsets() {
     let store = Store::new();
     let old = store.cluster();
@@ -527,6 +543,7 @@ fn upload_compacted(broker: &Broker) {
 
 /// Regression: the partition stayed offline for good, and `tier verify` waited for its leader.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_compacted_partition_starts_without_a_damaged_object_once_that_is_accepted() {
     let store = Store::new();
     let old = store.cluster();
@@ -550,6 +567,7 @@ fn a_compacted_partition_starts_without_a_damaged_object_once_that_is_accepted()
 
 /// Regression: the partition stayed offline, although it lacked no record and the dry run had not warned.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_compacted_partition_starts_without_a_missing_object_that_has_no_records() {
     let store = Store::new();
     let old = store.cluster();
@@ -576,6 +594,7 @@ fn a_compacted_partition_starts_without_a_missing_object_that_has_no_records() {
 
 /// Regression: the restore showed the offsets of the deleted copy, and no loss.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_compacted_topic_that_is_no_longer_tiered_is_reported_as_empty() {
     let store = Store::new();
     let old = store.cluster();
@@ -591,6 +610,7 @@ fn a_compacted_topic_that_is_no_longer_tiered_is_reported_as_empty() {
 
 /// Regression: the later run with `--own` brought deleted users back, with their passwords and tokens.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_repeated_restore_leaves_a_deleted_user_out() {
     let store = Store::new();
     lose_a_cluster(&store);
@@ -605,6 +625,7 @@ fn a_repeated_restore_leaves_a_deleted_user_out() {
 
 /// Regression: the topic came back with `tiered=false`, so a later restore from the store had none of its records.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_compacted_topic_is_tiered_again_after_the_restore_of_a_backup() {
     let store = Store::new();
     let old = store.cluster();
@@ -636,6 +657,7 @@ fn upload_cold(broker: &Broker, end: u64) {
 
 /// Regression: only a reader noticed a missing object.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_store_that_lacks_objects_is_reported_without_a_reader() {
     let store = Store::new();
     let broker = store.cluster();
@@ -663,6 +685,7 @@ fn a_backup_fails_if_records_stay_unreadable() {
 
 /// Regression: the drill had saved last, and passed for the cluster to restore.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn the_list_of_clusters_tells_a_drill_from_its_original() {
     let store = Store::new();
     let original = store.cluster();
@@ -681,6 +704,7 @@ fn the_list_of_clusters_tells_a_drill_from_its_original() {
 
 /// Regression: every local user could read the records, and the hashes of passwords.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_store_in_a_directory_is_private() {
     let store = Store::new();
     let broker = store.cluster();

@@ -30,6 +30,7 @@ fn remove_all(broker: &Broker, command: &str, end: u64) {
 
 /// Regression: `retention_ms=1095`, meant as days, deleted all objects within seconds.
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_copy_gets_all_that_was_removed_and_keeps_it_after_the_grace_period() {
     let store = Store::new();
     let broker = with_orders(&store);
@@ -58,6 +59,7 @@ fn a_copy_gets_all_that_was_removed_and_keeps_it_after_the_grace_period() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_default_of_the_cluster_begins_a_grace_period_that_ends_by_itself() {
     let store = Store::new();
     let broker = with_orders(&store);
@@ -72,6 +74,7 @@ fn a_default_of_the_cluster_begins_a_grace_period_that_ends_by_itself() {
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_topic_that_is_deleted_within_the_grace_period_comes_back_with_all_records() {
     let store = Store::new();
     let broker = with_orders(&store);
@@ -86,6 +89,7 @@ fn a_topic_that_is_deleted_within_the_grace_period_comes_back_with_all_records()
 }
 
 #[test]
+#[ignore = "slow; `just slow` runs it"]
 fn a_cluster_with_a_copy_can_be_taken_over() {
     let store = Store::new();
     let old = with_orders(&store);
