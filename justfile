@@ -20,9 +20,9 @@ fix:
 test *FILTER:
     cargo test --workspace -- {{ FILTER }}
 
-# Run the slow tests, which CI runs too: simulated and real faults, permissions, and the examples of the help
-slow:
-    tests/prove/slow
+# Run the slow tests whose names contain a FILTER, or all: faults, damage, mirrors, restores, permissions, the manual
+slow *FILTER:
+    tests/prove/slow "" {{ FILTER }}
 
 # Run all that the quick tests leave out: the slow ones, all seeds of the log, and long faults of real clusters
 long:
@@ -53,10 +53,6 @@ crash-points:
 prove MINUTES='60' *ARGS:
     cargo build --release --locked -p tidelog -p tidelog-prove -p tidelog-simulation
     "${CARGO_TARGET_DIR:-target}/release/campaign" --minutes {{ MINUTES }} {{ ARGS }}
-
-# Run the short campaigns that every change must pass
-prove-slice:
-    tests/prove/slice
 
 # Inject FAULTS in pairs, and account for every confirmed record of five clients; 156 faults are all pairs
 accounts FAULTS='156' *ARGS:

@@ -34,7 +34,9 @@ jobs:
           java-version: 25
       - run: rustup toolchain install
       # Root installs tools, and attaches strace to brokers.
-      - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" .ci/run
+      - run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "CI_BASE=$CI_BASE" .ci/run
+        env:
+          CI_BASE: ${{ github.event.pull_request.base.sha || 'HEAD^' }}
 
   # Tests what a developer uses on a Mac: the commands, `serve`, `dev` and `TestCluster`.
   macos:

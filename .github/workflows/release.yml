@@ -48,7 +48,7 @@ jobs:
           sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
             tests/all/run --install --tidelog "$RUNNER_TEMP/tidelog" \
             compat/topics compat/features '*/python' kafka/python-others web/schema \
-            tests/slow faults/slice faults/accounts
+            tests/slow faults/audit faults/accounts
       - if: failure()
         run: tail -n 100 target/checks/*/*.log
       - uses: actions/upload-artifact@v7

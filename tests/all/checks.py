@@ -11,7 +11,7 @@ class Check:
     # The time limit. It ends a check that hangs, so it allows for a first build on a busy machine.
     minutes: float
     # A line for bash, which runs in the root of the checkout. needs.py provides the variables. .ci/run provides
-    # only TIDELOG and PYTHON.
+    # only TIDELOG, PROVE and PYTHON.
     command: str
     # Names from needs.py, separated by spaces.
     tools: str = ""
@@ -33,6 +33,11 @@ def interop(name: str, minutes: float, script: str, tools: str = "") -> Check:
 
 def prove(name: str, arguments: str, tools: str = "") -> Check:
     return Check(f"faults/{name}", 45, f'"$PROVE" --tidelog "$TIDELOG" {arguments}', tools)
+
+
+def slow(name: str, filters: str) -> Check:
+    """Returns the check for the slow tests whose names contain one of the filters."""
+    return Check(f"tests/{name}", 60, f'tests/prove/slow "$TIDELOG" {filters}', f"{RUST_TESTS} minio")
 
 
 def page(name: str, title: str, tools: str = "") -> Check:
@@ -67,7 +72,15 @@ CHECKS = [
     Check("tests/runner", 5, "python3 tests/all/runner_test.py"),
     # The tests compile tests/compat/client_api.rs, which fails if the client's API breaks programs of the last release.
     Check("tests/quick", 90, README_TEST_COMMAND, f"{RUST_TESTS} minio"),
-    Check("tests/slow", 90, 'tests/prove/slow "$TIDELOG"', RUST_TESTS),
+    Check("tests/slow", 90, 'tests/prove/slow "$TIDELOG"', f"{RUST_TESTS} minio"),
+    # Parts of tests/slow. The first has each guarantee once that the quick suite leaves out.
+    slow("guarantees", "one_seed_of_ killed_brokers_keep_all a_cluster_without_a_majority_recovers "
+         "a_paused_or_killed_member one_command_restores_a_cluster a_planned_switch_of_a_standby "
+         "release_data:: security::matrix:: hostile:: documents::"),
+    slow("damage", "damage:: forks:: membership:: moves:: clusters:: memory::"),
+    slow("copies", "mirrors:: restores:: switches::"),
+    Check("tests/core", 45, "cargo clippy --locked -p tidelog-server --no-default-features --features test-cluster -- -D warnings"
+          " && cargo test --locked -p tidelog-server --no-default-features --lib -- core_only cluster_tests", "compiler"),
     Check("tests/long", 150, 'TESTED_TIDELOG="$TIDELOG" tests/prove/long', RUST_TESTS),
     Check("tests/crash-points", 60,
           "TIDELOG_ALL_SEEDS=1 TIDELOG_CRASH_POINTS=1 cargo test --locked -p tidelog-log-tests log_crash::points", "compiler"),
@@ -86,7 +99,8 @@ CHECKS = [
     Check("compat/upgrade", 30, 'tests/compat/upgrade "$RELEASED" "$TIDELOG"', f"{ACCOUNTS} PROVE"),
     Check("compat/programs", 45, "tests/compat/programs", "compiler"),
 
-    Check("faults/slice", 30, 'tests/prove/slice "$TIDELOG"', "strace PROVE"),
+    prove("audit", "--audit", "strace"),
+    prove("two-pairs", "--accounts --seed 1 --faults 0 --pair=cut+other-config --pair=kill+boot-ahead", ACCOUNTS),
     Check("faults/accounts", 30, 'tests/prove/accounts "$TIDELOG"', f"{ACCOUNTS} PROVE"),
     prove("kills-and-cuts", "--faults 12 --fault kill,cut"),
     prove("leaders", "--faults 12 --fault kill-coordinator,transfer"),

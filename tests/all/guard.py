@@ -15,6 +15,7 @@ from processes import ROOT
 # Scripts that check nothing.
 OTHER_SCRIPTS = {
     ".ci/run": "runs some of the rows",
+    ".ci/timed-test": "times the tests for .ci/run",
     "benches/peers": "installs other systems",
     "benches/protocols/*": "measure speeds beside other systems, without a target",
     "packaging/postinst": "is part of the Debian package",
@@ -56,7 +57,6 @@ RECIPES = {
     "faults/accounts": "accounts",
     "faults/heal": "heal",
     "faults/mixture": "prove",
-    "faults/slice": "prove-slice",
     "grpc/examples-with-go": "examples",
     "idle/instructions": "weigh",
     "idle/soak": "group-load soak",

@@ -33,7 +33,7 @@ fn the_configs_of_missing_parts_are_refused_unless_they_turn_them_off() {
         let message = refusal(key, value).unwrap_or_default();
         assert!(message.contains(key) && message.contains(REMEDY), "{key}: {message}");
     }
-    for (key, value) in [("kafka", "false"), ("amqp", "off"), ("auto_create_topics", "true"), ("tier_url", "/cold")] {
+    for (key, value) in [("kafka", "false"), ("amqp", "false"), ("auto_create_topics", "true"), ("tier_url", "/cold")] {
         assert_eq!(refusal(key, value), None);
     }
 }
