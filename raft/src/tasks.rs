@@ -176,6 +176,7 @@ pub fn block_in_place_on_this_thread() {
 ///
 /// # Errors
 /// The runtime is shutting down, or the work panicked on its thread.
+#[expect(clippy::missing_panics_doc, reason = "the result has the type that the work returns")]
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     if BLOCKS_IN_PLACE.get() {
         return Ok(work());

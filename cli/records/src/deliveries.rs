@@ -38,12 +38,13 @@ pub struct DeliveryCounts {
     pub behind_failure: u64,
 }
 
-impl<P> Deliveries<P> {
-    pub const fn new() -> Self {
-        let counts = DeliveryCounts { acked: 0, refused: 0, unknown: 0, behind_failure: 0 };
-        Self { waiting: VecDeque::new(), counts, failure: None }
+impl<P> Default for Deliveries<P> {
+    fn default() -> Self {
+        Self { waiting: VecDeque::new(), counts: DeliveryCounts::default(), failure: None }
     }
+}
 
+impl<P> Deliveries<P> {
     /// Adds a sent record. If more than [`WAITING_MAX`] results are outstanding, waits for the oldest results.
     pub async fn push(&mut self, place: P, delivery: Delivery) {
         self.waiting.push_back((place, delivery));

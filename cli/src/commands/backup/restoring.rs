@@ -38,7 +38,7 @@ impl<'a> Restoring<'a> {
         totals: &'a mut Totals,
         progress: &'a dyn Progress,
     ) -> Self {
-        Self { topic: Arc::new(topic), producer, deliveries: Deliveries::new(), totals, progress, present: 0 }
+        Self { topic: Arc::new(topic), producer, deliveries: Deliveries::default(), totals, progress, present: 0 }
     }
 
     /// Reads one backup file, and produces the records whose offsets are in `range`. The file holds whole batches, so

@@ -92,7 +92,7 @@ impl Production<'_> {
 
     fn sending<'a>(&self, progress: &'a dyn Progress) -> Sending<'a> {
         Sending {
-            deliveries: Deliveries::new(),
+            deliveries: Deliveries::default(),
             progress,
             bytes: 0,
             next: None,

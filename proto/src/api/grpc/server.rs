@@ -121,7 +121,6 @@ where
 }
 
 /// Answers a call of a method that the service does not have.
-#[must_use]
 pub fn unimplemented() -> Answer {
     Box::pin(async { Ok(Status::unimplemented("").into_http()) })
 }

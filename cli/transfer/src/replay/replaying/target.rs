@@ -49,7 +49,7 @@ impl Target {
 
     /// Creates a target that produces to a topic. With `copied`, records keep their partition.
     pub(crate) fn topic(name: String, producer: Producer, copied: Option<Copied>) -> Self {
-        Self(Open::Topic(Box::new(TopicTarget { name, producer, deliveries: Deliveries::new(), copied })))
+        Self(Open::Topic(Box::new(TopicTarget { name, producer, deliveries: Deliveries::default(), copied })))
     }
 
     /// Writes or buffers a record.
