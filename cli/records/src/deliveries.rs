@@ -45,7 +45,7 @@ impl<P> Default for Deliveries<P> {
 }
 
 impl<P> Deliveries<P> {
-    /// Adds a sent record. If more than [`WAITING_MAX`] results are outstanding, waits for the oldest results.
+    /// Adds a sent record. If more than `WAITING_MAX` results are outstanding, waits for the oldest results.
     pub async fn push(&mut self, place: P, delivery: Delivery) {
         self.waiting.push_back((place, delivery));
         if self.waiting.len().is_multiple_of(LOOK_EVERY) {

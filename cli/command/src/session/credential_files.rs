@@ -32,7 +32,7 @@ pub struct CredentialFiles {
 }
 
 impl CredentialFiles {
-    /// Returns the files that `path` finds for each of [`KEYS`].
+    /// Returns the files that `path` finds for each of `KEYS`.
     pub fn by_key(path: impl Fn(&str) -> Option<PathBuf>) -> Self {
         let [token_file, ca_file, cert_file, key_file] = KEYS.map(path);
         Self { token_file, ca_file, cert_file, key_file }

@@ -38,7 +38,7 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
     }
 
     /// Shortens the widest columns until lines have at most `columns` characters, or until no column is wider than
-    /// [`CELL_MIN`].
+    /// `CELL_MIN`.
     pub fn fitted(self, columns: usize) -> Self {
         self.fitted_from(0, columns)
     }

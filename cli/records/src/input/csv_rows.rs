@@ -32,7 +32,7 @@ pub enum CsvStep {
     /// The row is not complete yet.
     More,
     End,
-    /// The row has more than [`FIELDS_MAX`] fields.
+    /// The row has more than `FIELDS_MAX` fields.
     TooWide,
     /// The input ends within a quoted field.
     OpenQuote,
