@@ -132,8 +132,8 @@ fn meant_time(ms: &Option<i64>) -> String {
 pub fn parse_time(text: &str, clock: &Clock) -> Result<ParsedTime, TimeError> {
     let trimmed = text.trim();
     if is_digits(trimmed) && trimmed.len() == 14 {
-        let (date, time) = trimmed.split_at(8);
-        return day_and_time(&format!("{date}T{time}"), clock)
+        let [date, hour, minute, second] = [0..8, 8..10, 10..12, 12..14].map(|part| &trimmed[part]);
+        return day_and_time(&format!("{date}T{hour}:{minute}:{second}"), clock)
             .map_err(|_| TimeError::Unit { text: text.to_owned(), ms: None });
     }
     if is_digits(trimmed) {
@@ -166,6 +166,10 @@ fn day_and_time(text: &str, clock: &Clock) -> Result<ParsedTime, TimeError> {
     };
     let (day, time) = split_day(text.trim()).map_err(invalid)?;
     let (time, zone_ms) = split_zone(time, text)?;
+    // The parser also takes `06` and `0638`. In a range such as `today 06:15:07:00`, the first colon would then end the start.
+    if !time.is_empty() && !time.contains(':') {
+        return Err(TimeError::Form { text: text.to_owned() });
+    }
     let is_date_alone = time.is_empty() && matches!(day, Day::Date(_));
     let time_ms = ms_since_1970(EPOCH.date().to_datetime(time_of_day(time).map_err(invalid)?));
 
@@ -239,7 +243,7 @@ fn split_zone<'a>(time: &'a str, text: &str) -> Result<(&'a str, Option<i64>), T
     }
     // The parser also takes names, but their meaning would depend on the machine.
     let offset = zone.starts_with(['+', '-']).then(|| DateTimeParser::new().parse_time_zone(zone)?.to_fixed_offset());
-    let offset = offset.and_then(Result::ok);
+    let offset = offset.and_then(Result::ok).filter(|offset| i64::from(offset.seconds()).abs() * 1000 < DAY_MS);
     let offset = offset.ok_or_else(|| TimeError::Zone { text: text.to_owned(), zone: zone.to_owned() })?;
     Ok((time, Some(i64::from(offset.seconds()) * 1000)))
 }

@@ -47,7 +47,6 @@ fn incomplete_times_are_local() {
     for (text, expected) in [
         ("2026-03-01 06:38", "2026-03-01T05:38:00.000Z LocalZone"),
         ("2026-03-01T06:38:00", "2026-03-01T05:38:00.000Z LocalZone"),
-        ("2026-03-01T06", "2026-03-01T05:00:00.000Z LocalZone"),
         ("20260301063800", "2026-03-01T05:38:00.000Z LocalZone"),
         // The clocks change at 2026-03-29 02:00.
         ("2026-03-29 01:59", "2026-03-29T00:59:00.000Z LocalZone"),
@@ -94,6 +93,9 @@ fn errors_name_the_invalid_part_of_a_time() {
         ("2023-01-01T", "not a time"),
         ("2023-01-01T10:00:00.Z", "not a time"),
         ("todayish", "not a time"),
+        ("today 06", "not a time"),
+        ("2026-03-01 2026", "not a time"),
+        ("2023-01-01T10:00+25:00", "\"+25:00\" is not a time zone"),
         ("-5", "has no unit"),
         ("-h", "not a duration"),
         ("-1y", "write days"),

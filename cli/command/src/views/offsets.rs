@@ -67,6 +67,9 @@ pub enum OffsetsError {
     /// The start of the range is behind its end.
     #[error("the range ends at {1} before it starts at {0}")]
     Backwards(String, String),
+    /// More than one colon of the text separates two valid times.
+    #[error("{0:?} can be split into two times in several ways; put @ before the end too, as in @06:15:@07:00:30")]
+    Ambiguous(String),
 }
 
 impl FromStr for Place {
@@ -120,30 +123,36 @@ impl FromStr for OffsetRange {
 }
 
 /// Parses a range that starts with `@TIME`, given the text after the `@`. Times contain colons too, so each colon is
-/// tried in turn. The first split into a valid time and a valid range end wins.
+/// tried in turn. Exactly one must split the text into a valid start and a valid end.
 fn times_range(text: &str) -> Result<OffsetRange, OffsetsError> {
     let clock = clock();
     let whole = match parse_time(text, &clock) {
         Ok(time) => return Ok(OffsetRange { from: Place::Time(time), to: None }),
         Err(error) => OffsetsError::Time(error),
     };
-    let mut refused = None;
+    let mut refused = whole;
+    let mut splits = Vec::new();
     for (at, _) in text.match_indices(':') {
         let Ok(from) = parse_time(&text[..at], &clock).map(Place::Time) else { continue };
-        let to = &text[at + 1..];
-        let to_place = match to {
+        let end = &text[at + 1..];
+        let to = match end {
             "end" | "latest" => Ok(Place::End),
-            _ => parse_time(to.strip_prefix('@').unwrap_or(to), &clock).map(Place::Time),
+            _ => parse_time(end.strip_prefix('@').unwrap_or(end), &clock).map(Place::Time),
         };
-        match to_place {
-            Ok(to_place) if from.is_behind(to_place) => {
-                return Err(OffsetsError::Backwards(text[..at].to_owned(), to.to_owned()));
-            }
-            Ok(to_place) => return Ok(OffsetRange { from, to: Some(to_place) }),
-            Err(_) => refused = Some(OffsetsError::RangeEnd(to.to_owned())),
+        match to {
+            Ok(to) => splits.push((at, from, to)),
+            Err(_) => refused = OffsetsError::RangeEnd(end.to_owned()),
         }
     }
-    Err(refused.unwrap_or(whole))
+
+    match splits[..] {
+        [] => Err(refused),
+        [(at, from, to)] if from.is_behind(to) => {
+            Err(OffsetsError::Backwards(text[..at].to_owned(), text[at + 1..].to_owned()))
+        }
+        [(_, from, to)] => Ok(OffsetRange { from, to: Some(to) }),
+        _ => Err(OffsetsError::Ambiguous(text.to_owned())),
+    }
 }
 
 fn first_length(text: &str) -> usize {
@@ -239,6 +248,10 @@ mod tests {
             ("@06:38:06:39", 60_000),
             ("@2026-03-01 06:38:00:2026-03-01 06:38:07", 7000),
             ("@-1h:now", 3_600_000),
+            ("@today 06:15:07:00", 45 * 60_000),
+            ("@today 05:00:06:00", 3_600_000),
+            ("@2026-03-01 06:15:2026-03-01 07:00", 45 * 60_000),
+            ("@06:15:@07:00:30", 45 * 60_000 + 30_000),
         ] {
             let Ok(OffsetRange { from: Place::Time(from), to: Some(Place::Time(to)) }) = text.parse() else {
                 panic!("{text} is a range of times")
@@ -286,6 +299,8 @@ mod tests {
             ("@-1h:start", "a range cannot end at \"start\""),
             ("@-24h:-48h", "the range ends at -48h before it starts at -24h"),
             ("@2026-01-02:2026-01-01", "the range ends at 2026-01-01 before it starts at 2026-01-02"),
+            ("@06:15:07:00:30", "put @ before the end too"),
+            ("@06:00+01:00:07:00", "put @ before the end too"),
             ("5:@x", "\"x\" is not a time"),
         ] {
             let error = text.parse::<OffsetRange>().unwrap_err().to_string();
