@@ -3,21 +3,24 @@
 use std::fmt;
 use std::time::Duration;
 
-use jiff::SpanRelativeTo;
-use jiff::fmt::friendly::SpanParser;
-
 const SECOND_MS: u64 = 1000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// The longest duration. Users of Kafka write it for a retention without an end.
+const DURATION_MAX: Duration = Duration::from_millis(i64::MAX.unsigned_abs());
+
+/// The units that have no fixed length. The parser would take their averages.
+const CALENDAR_UNITS: [&str; 8] = ["mo", "month", "months", "y", "yr", "yrs", "year", "years"];
 
 /// A text is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     /// The text is not a sequence of numbers with units.
     #[error(
-        "{text:?} is not a duration; write for example 500ms, 90s, 1h30m or 7d; the units are w, d, h, m (minutes), s \
-         and ms, in this order, and days and weeks take whole numbers"
+        "{text:?} is not a duration; write for example 500ms, 90s, 1h30m or 7d; the units are ms, s, m (minutes), h, d \
+         and w"
     )]
     Form {
         /// The invalid text.
@@ -30,13 +33,13 @@ pub enum DurationError {
         text: String,
     },
     /// The unit has no fixed length.
-    #[error("{text:?}: months and years differ in length; write days, as in 30d")]
+    #[error("{text:?}: months and years differ in length; write days, as in 30d (m is minutes)")]
     Calendar {
         /// The invalid text.
         text: String,
     },
-    /// A number exceeds what its unit allows, which is about 20,000 years.
-    #[error("{text:?} is too long for a duration")]
+    /// The duration exceeds `i64::MAX` milliseconds, or has a fraction that the parser cannot keep exactly.
+    #[error("{text:?} is too long for a duration, or has too many decimal places")]
     TooLong {
         /// The invalid text.
         text: String,
@@ -54,8 +57,7 @@ pub enum DurationError {
 pub fn parse_duration(text: &str, plain_unit: Option<Duration>) -> Result<Duration, DurationError> {
     let trimmed = text.trim();
     let is_digit = |character: char| character.is_ascii_digit();
-    // The parser would take a sign, and read `1,500ms` as 1.5 ms.
-    if !trimmed.starts_with(is_digit) || trimmed.contains(',') {
+    if !trimmed.starts_with(is_digit) {
         return Err(DurationError::Form { text: text.to_owned() });
     }
     if !trimmed.ends_with(is_digit) {
@@ -66,20 +68,24 @@ pub fn parse_duration(text: &str, plain_unit: Option<Duration>) -> Result<Durati
     let unit = plain_unit.filter(|_| is_number).ok_or_else(|| DurationError::NoUnit { text: text.to_owned() })?;
     // As seconds, the number keeps nine decimal places, which a float would round.
     let billionths = with_units(&format!("{trimmed}s"), text)?.as_nanos();
-    let nanos =
-        billionths.checked_mul(unit.as_nanos()).ok_or_else(|| DurationError::TooLong { text: text.to_owned() })?;
-    Ok(Duration::from_nanos_u128(nanos / 1_000_000_000))
+    let nanos = billionths.checked_mul(unit.as_nanos()).map(|billionths| billionths / 1_000_000_000);
+    let nanos = nanos.filter(|nanos| *nanos <= DURATION_MAX.as_nanos());
+    nanos.map(Duration::from_nanos_u128).ok_or_else(|| DurationError::TooLong { text: text.to_owned() })
 }
 
 /// Parses a duration whose numbers all have units. Errors quote `text`.
 fn with_units(duration: &str, text: &str) -> Result<Duration, DurationError> {
-    let text = || text.to_owned();
-    let span = SpanParser::new().parse_span(duration).map_err(|error| {
-        if error.is_range() { DurationError::TooLong { text: text() } } else { DurationError::Form { text: text() } }
-    })?;
-    let signed = span.to_duration(SpanRelativeTo::days_are_24_hours());
-    let signed = signed.map_err(|_| DurationError::Calendar { text: text() })?;
-    signed.try_into().map_err(|_| DurationError::Form { text: text() })
+    let text = text.to_owned();
+    // In other tools, `M` means months.
+    let is_calendar = |unit: &str| unit == "M" || CALENDAR_UNITS.contains(&unit.to_lowercase().as_str());
+    if duration.split(|character: char| !character.is_alphabetic()).any(is_calendar) {
+        return Err(DurationError::Calendar { text });
+    }
+    match humantime::parse_duration(&duration.to_lowercase().replace("milliseconds", "ms")) {
+        Ok(duration) if duration <= DURATION_MAX => Ok(duration),
+        Ok(_) | Err(humantime::DurationError::NumberOverflow) => Err(DurationError::TooLong { text }),
+        Err(_) => Err(DurationError::Form { text }),
+    }
 }
 
 /// Formats a duration with units, exact to the millisecond: `7 days`, `1 hour 30 minutes`, `250 ms`.
@@ -136,7 +142,10 @@ mod tests {
             ("1m1ms", 60_001),
             ("7d", 604_800_000),
             ("7 days", 604_800_000),
-            ("1w", 604_800_000),
+            ("1W", 604_800_000),
+            ("1.5d", 129_600_000),
+            ("30m1h", 5_400_000),
+            ("5 Milliseconds", 5),
             ("0s", 0),
         ] {
             assert_eq!(ms(text), Ok(expected), "{text}");
@@ -165,15 +174,13 @@ mod tests {
             ("1,500ms", "not a duration"),
             ("5s ago", "not a duration"),
             ("1:30:00", "has no unit"),
-            ("1.5d", "days and weeks take whole numbers"),
-            ("30m1h", "in this order"),
-            ("5 5 s", "not a duration"),
             ("h", "not a duration"),
             ("1M", "m (minutes)"),
-            ("1mo", "write days"),
+            ("0mo", "write days"),
+            ("2 Years", "write days"),
             ("1y", "write days"),
             ("99999999999999d", "too long"),
-            ("999999999999999999999999999s", "not a duration"),
+            ("999999999999999999999999999s", "too long"),
         ] {
             let message = ms(text).unwrap_err().to_string();
             assert!(message.contains(expected), "{text}: {message}");
@@ -196,7 +203,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn formatted_durations_are_parsed_as_the_same(expected in 0..=10_000 * 365 * DAY_MS) {
+        fn formatted_durations_are_parsed_as_the_same(expected in 0..=i64::MAX.unsigned_abs()) {
             prop_assert_eq!(ms(&DurationText(Duration::from_millis(expected)).to_string()), Ok(expected));
         }
 

@@ -29,7 +29,7 @@ pub enum SizeError {
 /// [`SizeError`] if the text is invalid.
 pub fn parse_size(text: &str) -> Result<u64, SizeError> {
     // `SizeText` spells out the smallest unit, which the parser knows only as `B`.
-    let short = text.trim().replace("bytes", "B").replace("byte", "B");
+    let short = text.trim().to_lowercase().replace("bytes", "B").replace("byte", "B");
     let size: ByteSize = short.parse().map_err(|_| SizeError::Form { text: text.to_owned() })?;
     // The parser saturates.
     Some(size.as_u64()).filter(|bytes| *bytes < u64::MAX).ok_or_else(|| SizeError::TooLarge { text: text.to_owned() })
@@ -48,6 +48,7 @@ mod tests {
             ("0", 0),
             ("4096", 4096),
             ("7B", 7),
+            ("4096 Bytes", 4096),
             ("1KB", 1000),
             ("500kb", 500_000),
             ("1k", 1000),
