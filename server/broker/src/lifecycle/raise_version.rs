@@ -72,7 +72,7 @@ pub(super) async fn run(node: &Node, mut is_lost_time_stored: watch::Receiver<bo
 
     node.is_blocked.send_replace(false);
     tracing::info!(%from, to = %LOWEST, "cluster version raised");
-    log_consequences(&state, &node.config);
+    log_consequences(&state);
     Ok(())
 }
 
@@ -92,9 +92,10 @@ async fn propose(node: &Node) -> Result<(), StartError> {
 
 fn obstacle(state: &MetadataState, config: &BrokerConfig, is_lost_time_stored: bool) -> Option<Obstacle> {
     // The rights come first, so that an operator can withdraw them while the other brokers still serve.
-    let mut readers = secret_readers(state.security(), config);
+    let mut readers = secret_readers(state.security());
     for accepted in config.accept_secret_readers.iter().flat_map(|names| names.split(',')) {
-        readers.remove(accepted.trim());
+        // `tidelog acl list` prints a user with this prefix.
+        readers.remove(accepted.trim().trim_start_matches("user:"));
     }
     if !readers.is_empty() {
         return Some(Obstacle::SecretReaders(readers));
@@ -110,7 +111,7 @@ fn obstacle(state: &MetadataState, config: &BrokerConfig, is_lost_time_stored: b
 
 /// Names the users and roles that may `read` on `security`, which has no effect below version 5. It leaves out those that
 /// may also `alter` it, because they can already take over every user.
-fn secret_readers(security: &Security, config: &BrokerConfig) -> BTreeSet<String> {
+fn secret_readers(security: &Security) -> BTreeSet<String> {
     let only_reads = |user: &Name, roles: &Roles| {
         let may = |operation| {
             let decision = security.decide(user, roles, operation, Resource::Security);
@@ -126,16 +127,14 @@ fn secret_readers(security: &Security, config: &BrokerConfig) -> BTreeSet<String
     let tokens = limited.filter(|token| only_reads(&token.user, &Roles::Only(token.roles.clone())));
     readers.extend(tokens.map(|token| token.user.to_string()));
 
-    // A JWT may give a role to a subject that is no user.
-    if config.accepts_jwts() {
-        let allows = |rules: &BTreeSet<Rule>, operation| {
-            rules.iter().any(|rule| rule.effect == Effect::Allow && rule.applies(operation, Resource::Security))
-        };
-        let roles = security.roles.iter().map(|(name, role)| (format!("role:{name}"), &role.rules));
-        for (name, rules) in roles.chain([("*".to_owned(), &security.common_rules)]) {
-            if allows(rules, Operation::Read) && !allows(rules, Operation::Alter) {
-                readers.insert(name);
-            }
+    // A role counts even without a user, because any broker with the configs for JWTs can give it to a caller.
+    let allows = |rules: &BTreeSet<Rule>, operation| {
+        rules.iter().any(|rule| rule.effect == Effect::Allow && rule.applies(operation, Resource::Security))
+    };
+    let roles = security.roles.iter().map(|(name, role)| (format!("role:{name}"), &role.rules));
+    for (name, rules) in roles.chain([("*".to_owned(), &security.common_rules)]) {
+        if allows(rules, Operation::Read) && !allows(rules, Operation::Alter) {
+            readers.insert(name);
         }
     }
     readers
@@ -143,8 +142,8 @@ fn secret_readers(security: &Security, config: &BrokerConfig) -> BTreeSet<String
 
 /// Logs who can export secrets from now on, and the topics on which a Kafka client has enabled tiered storage without
 /// effect. The raise starts no upload.
-fn log_consequences(state: &MetadataState, config: &BrokerConfig) {
-    for reader in secret_readers(state.security(), config) {
+fn log_consequences(state: &MetadataState) {
+    for reader in secret_readers(state.security()) {
         tracing::warn!(reader, "read on security now allows exporting the hashes of passwords and tokens");
     }
     let Some(enable) = KafkaConfig::from_name("remote.storage.enable") else { return };
@@ -194,8 +193,6 @@ mod tests {
     use super::*;
     use crate::config::Settings;
     use crate::testing::{apply, cluster, registration};
-
-    const JWTS: [(&str, &str); 3] = [("jwt_issuer", "issuer"), ("jwt_audience", "tidelog"), ("jwt_keys", "keys.json")];
 
     fn config(values: &[(&str, &str)]) -> BrokerConfig {
         let mut settings = Settings::default();
@@ -255,26 +252,26 @@ mod tests {
             SecurityCommand::ChangeRules { grantee: Grantee::User(name("bob")), add: reading(), remove: [].into() };
         let state = with_security(vec![user("ana", &["copier"]), user("bob", &[]), grant, user("eve", &[])]);
         let accepting = |names| obstacle(&state, &config(&[("accept_secret_readers", names)]), true);
-        assert_eq!(accepting("eve"), Some(readers(&["ana", "bob"])));
-        assert_eq!(accepting("bob"), Some(readers(&["ana"])));
-        assert_eq!(accepting("ana, bob"), None);
+        assert_eq!(accepting("eve"), Some(readers(&["ana", "bob", "role:copier"])));
+        assert_eq!(accepting("bob,role:copier"), Some(readers(&["ana"])));
+        assert_eq!(accepting("ana, user:bob, role:copier"), None);
     }
 
     #[test]
     fn an_admin_gains_nothing_but_its_limited_token_does() {
         let admin = || user("ana", &["admin", "copier"]);
-        assert_eq!(obstacle(&with_security(vec![admin()]), &config(&[]), true), None);
+        let config = config(&[("accept_secret_readers", "role:copier")]);
+        assert_eq!(obstacle(&with_security(vec![admin()]), &config, true), None);
 
         let roles = [name("copier")].into();
         let token = Token { user: name("ana"), hash: [7; 32], roles, expires_ms: 9, description: String::new() };
         let state = with_security(vec![admin(), SecurityCommand::CreateToken { id: 1, token, now_ms: 0 }]);
-        assert_eq!(obstacle(&state, &config(&[]), true), Some(readers(&["ana"])));
+        assert_eq!(obstacle(&state, &config, true), Some(readers(&["ana"])));
     }
 
     #[test]
-    fn a_role_without_users_counts_only_if_jwts_can_have_it() {
-        let state = with_security(Vec::new());
-        assert_eq!(obstacle(&state, &config(&[]), true), None);
-        assert_eq!(obstacle(&state, &config(&JWTS), true), Some(readers(&["role:copier"])));
+    fn rules_without_users_count_whatever_the_configs_of_this_broker_are() {
+        let for_all = SecurityCommand::ChangeRules { grantee: Grantee::all_users(), add: reading(), remove: [].into() };
+        assert_eq!(obstacle(&with_security(vec![for_all]), &config(&[]), true), Some(readers(&["*", "role:copier"])));
     }
 }
