@@ -219,6 +219,7 @@ impl Cluster {
         let deadline = Instant::now() + self.request_timeout;
         let mut failures = 0;
         let mut obstacle = None;
+        let mut refusal = None;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let Ok(result) = timeout(remaining, attempt(failures)).await else {
@@ -232,9 +233,12 @@ impl Cluster {
             let delay = self.backoff.delay_as_requested(error.requested_delay(failures), failures, fastrand::f64());
             let next_try = Instant::now() + delay;
             if !error.is_retriable() || failures > self.settings.retries_max || next_try >= deadline {
-                return Err(error);
+                return Err(with_refusal(error, refusal));
             }
             crate::events::call_retried(failures, &error);
+            if matches!(error, CallError::Refused { .. }) {
+                refusal = Some(error.to_string());
+            }
             // A broker waits for a transaction before it refuses a call, so the deadline usually falls within a try.
             let waits = matches!(&error, CallError::Refused { error, .. }
                 if error.extended_code() == Some(crate::ExtendedErrorCode::ConcurrentTransactions));
@@ -345,7 +349,40 @@ impl Cluster {
     }
 }
 
+/// Adds the refusal of an earlier try to the error of a broker that is down, because it usually says more about the cause.
+/// It does not replace that error: a call whose connection has broken may have taken effect.
+fn with_refusal(error: CallError, refusal: Option<String>) -> CallError {
+    match (error, refusal) {
+        (CallError::Unreachable { address, reason }, Some(refusal)) => {
+            CallError::Unreachable { address, reason: format!("{reason}; before that, {refusal}") }
+        }
+        (error, _) => error,
+    }
+}
+
 /// Returns the name of the topic whose leaders coordinate the groups.
 pub(crate) fn coordinator_topic() -> TopicName {
     TopicName::new(COORDINATOR_TOPIC).expect("the name is valid")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_broker_that_is_down_hides_no_refusal_of_another() {
+        let (client, _script) = crate::scripted_broker_tests::start().await;
+        let attempt = |failures| {
+            let error = BrokerError::of_code(ErrorCode::LeaderNotAvailable, "it waits for the cluster version");
+            ready(Err::<(), _>(match failures {
+                0 => CallError::Refused { address: "up:7420".to_owned(), error },
+                _ => CallError::Unreachable { address: "down:7420".to_owned(), reason: "no route".to_owned() },
+            }))
+        };
+        let error = client.cluster.retried(Target::Any, attempt).await.unwrap_err();
+        assert!(matches!(error, CallError::Unreachable { .. }), "{error}");
+        assert!(error.to_string().contains("it waits for the cluster version"), "{error}");
+    }
 }

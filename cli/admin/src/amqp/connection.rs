@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use serde_json::json;
 use tidelog_amqp::listing::definitions::Request;
-use tidelog_command::error::{AmqpError, CommandError};
+use tidelog_command::error::CommandError;
 use tidelog_command::options::{Options, Outcome};
 use tidelog_command::session::Connection;
 use tidelog_command::views::amqp::connections;
@@ -50,10 +50,6 @@ impl ConnectionCommand {
 
 async fn list(connection: &Connection, options: Options) -> Result<Outcome, CommandError> {
     let client = connection.connect().await?;
-    if client.admin().describe_cluster().await?.cluster_version < 4 {
-        let reason = "listing connections needs cluster version 4; run: tidelog cluster upgrade".to_owned();
-        return Err(AmqpError::Refused { reason }.into());
-    }
     let rows = connections(&client).await?;
     options.print(|output| {
         if rows.is_empty() { output.heading("no AMQP connections") } else { write_table(output, &HEADINGS, rows) }

@@ -83,7 +83,8 @@ fn print(findings: &Findings, options: Options) -> Result<bool, CommandError> {
     }
     let (text, object) = findings.sum();
     output.line(text, || object)?;
-    if let Some((text, object)) = &findings.hint {
+    // The problems come first: a broker that waits for the cluster version refuses the suggested upgrade.
+    if let Some((text, object)) = findings.hint.as_ref().filter(|_| findings.problems.is_empty()) {
         output.line(text, || object.clone())?;
     }
     for text in &findings.warnings {

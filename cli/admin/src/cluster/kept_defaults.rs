@@ -3,9 +3,6 @@
 use tidelog_client::{Admin, BrokerId, ClusterConfig};
 use tidelog_command::terminal::note;
 
-/// The first cluster version in which the controller keeps such defaults.
-const KEPT_FROM_VERSION: u32 = 4;
-
 /// The defaults that a broker's config has in force, and in which other brokers differ.
 pub(super) struct DifferingDefaults {
     broker: BrokerId,
@@ -13,21 +10,14 @@ pub(super) struct DifferingDefaults {
 }
 
 impl DifferingDefaults {
-    /// Looks them up before the broker leaves, and warns if the cluster cannot keep them.
+    /// Looks them up before the broker leaves.
     pub(super) async fn of(admin: &Admin, broker: BrokerId) -> Self {
         let differs = |config: &ClusterConfig| {
             !config.is_set
                 && config.brokers.get(&broker) == Some(&config.value)
                 && config.brokers.values().any(|other| *other != config.value)
         };
-        let keys: Vec<_> = configs(admin).await.into_iter().filter(differs).map(|config| config.key).collect();
-        if !keys.is_empty() && admin.describe_cluster().await.is_ok_and(|it| it.cluster_version < KEPT_FROM_VERSION) {
-            note(format_args!(
-                "the configs of brokers differ in {}; before tidelog cluster upgrade, the values of broker {broker} \
-                 leave with it, so data may be deleted sooner",
-                keys.join(", ")
-            ));
-        }
+        let keys = configs(admin).await.into_iter().filter(differs).map(|config| config.key).collect();
         Self { broker, keys }
     }
 

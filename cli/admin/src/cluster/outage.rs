@@ -53,8 +53,15 @@ impl Reachable {
             several => {
                 let addresses: Vec<&str> = several.iter().map(|(address, _)| address.as_str()).collect();
                 let addresses = addresses.join(",");
-                let connected = connect(&trust, addresses.clone()).await;
-                Some(connected.map_err(|error| CommandError::Connect { addresses, error })?)
+                match connect(&trust, addresses.clone()).await {
+                    Ok(client) => Some(client),
+                    // The brokers have stopped answering since the first attempt.
+                    Err(error) if error.is_retriable() => {
+                        silent.push((addresses, error));
+                        None
+                    }
+                    Err(error) => return Err(CommandError::Connect { addresses, error }),
+                }
             }
         };
         Ok(Self { client, silent, clusters })

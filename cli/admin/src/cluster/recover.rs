@@ -174,7 +174,7 @@ impl Recover {
             }
             if !std::mem::replace(&mut has_noted, true) {
                 let seconds = START_TIMEOUT.as_secs();
-                note(format_args!("no broker answers yet; waiting up to {seconds} s for one that is starting"));
+                note(format_args!("waiting up to {seconds} s for a broker that is starting: {error}"));
             }
             sleep(POLL_INTERVAL).await;
         }

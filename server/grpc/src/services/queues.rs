@@ -47,7 +47,7 @@ macro_rules! queue_calls {
             }
 
             $(async fn $call(&self, request: Request<v1::$request>) -> Result<Response<v1::$response>, Status> {
-                self.node.joined().await;
+                self.node.joined_or_blocked().await.map_err(status)?;
                 let access = access_of(&self.node.plane.gate, &request).about(request.get_ref());
                 let call = $serve(&self.node, $(&self.$field,)? &access, request.into_inner());
                 $(let call = $limit(&self.node, call);)?
