@@ -29,6 +29,7 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("--to-file", "use --from-file FILE"),
     ("--execute", "leave it out: offsets are set unless --dry-run is given"),
     ("--all-topics", "leave it out: without --topics, the command applies to all topics of the group"),
+    ("--read-committed", "leave it out: only committed records are read by default"),
     ("--from-beginning", "use --offsets start"),
     ("--max-messages", "use --count N"),
     ("--timeout-ms", "use --offsets :end, which ends at the current log end; with --group, use --exit-at-end"),

@@ -14,7 +14,7 @@ use tidelog_command::session::running;
 use tidelog_command::terminal::{Output, Progress, unoptimised};
 
 /// The default of --input-bytes.
-const INPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const INPUT_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct Demo {
@@ -23,8 +23,8 @@ pub(crate) struct Demo {
     #[arg(value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Maximum number of bytes to read.
-    #[arg(long, value_name = "BYTES", default_value_t = INPUT_BYTES_MAX)]
-    input_bytes: u64,
+    #[arg(long, value_name = "BYTES", default_value_t = INPUT_BYTES_MAX, value_parser = values::bytes)]
+    input_bytes: u32,
     /// Keep the data in this directory, which must be new or empty. By default, the demo uses a temporary directory and
     /// deletes it at the end.
     #[arg(long, value_name = "DIR", value_parser = values::path())]
@@ -33,7 +33,7 @@ pub(crate) struct Demo {
 
 impl Demo {
     pub(crate) fn run(self, options: Options) -> Result<Outcome, CommandError> {
-        let input = input::read(&self.paths, self.input_bytes)?;
+        let input = input::read(&self.paths, self.input_bytes.into())?;
         let progress = || Progress::new(input.bytes, options.quiet);
         let mut output = Output::new(options.output);
         running::run(async {
