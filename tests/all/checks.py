@@ -78,7 +78,9 @@ CHECKS = [
     # Parts of tests/slow. The first has each guarantee once that the quick suite leaves out.
     slow("guarantees", "one_seed_of_ killed_brokers_keep_all a_cluster_without_a_majority_recovers "
          "a_paused_or_killed_member one_command_restores_a_cluster a_planned_switch_of_a_standby "
-         "release_data:: security::matrix:: hostile:: documents::"),
+         "release_data:: each_call_needs_exactly callers_without_valid_credentials hostile::"),
+    slow("examples", "documents::"),
+    slow("permissions", "security::matrix::"),
     slow("damage", "damage:: forks:: membership:: moves:: clusters:: memory::"),
     slow("copies", "mirrors:: restores:: switches::"),
     Check("tests/core", 45, "cargo test --locked -p tidelog-server --no-default-features --lib -- core_only cluster_tests",

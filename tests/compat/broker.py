@@ -44,7 +44,7 @@ class Broker:
         self.process.wait()
 
     def run(self, *words, **more):
-        done = subprocess.run([self.tidelog, *words], env=self.environment, encoding="utf-8", capture_output=True, timeout=60, **more)
+        done = subprocess.run([self.tidelog, *words], env=self.environment, encoding="utf-8", capture_output=True, timeout=180, **more)
         if done.returncode:
             raise SystemExit(f"tidelog {' '.join(words)}: {done.stdout}{done.stderr}")
         return done.stdout

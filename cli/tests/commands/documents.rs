@@ -12,8 +12,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use tempfile::TempDir;
-use tidelog_testkit::{Process, free_addresses};
+use tidelog_testkit::{Process, free_addresses, memory_dir};
 
 use crate::broker::Broker;
 use crate::dev_cluster::DevCluster;
@@ -288,7 +287,7 @@ fn the_guide_for_users_of_redis_prints_what_it_shows() {
 #[test]
 #[ignore = "slow; `just slow` runs it"]
 fn every_procedure_of_the_operations_manual_works() {
-    let home = TempDir::new().unwrap();
+    let home = memory_dir();
     let documented = (1..=5).map(|host| format!("10.0.0.{host}:7420"));
     let documented = documented.chain(["127.0.0.1:7430", "127.0.0.1:7431"].map(str::to_owned));
     let mut user = User::new(home.path(), documented.zip(free_addresses::<7>()).collect());

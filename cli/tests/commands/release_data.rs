@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use tidelog_testkit::lacks_tool;
+use tidelog_testkit::{lacks_tool, memory_dir};
 
 use crate::shell::Run;
 
@@ -15,7 +15,9 @@ fn check(script: &str, arguments: &[&str], last: &str) {
     if lacks_tool("python3", &["-c", probe]) {
         return;
     }
+    let scratch = memory_dir();
     let mut command = Command::new("python3");
+    command.env("TMPDIR", scratch.path());
     let run = Run::of(command.arg(script).args(arguments).arg("--tidelog").arg(crate::shell::program()));
     assert_eq!(run.code, 0, "{}{}", run.stdout, run.stderr);
     assert!(run.stdout.contains(last), "{}", run.stdout);
