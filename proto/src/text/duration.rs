@@ -75,17 +75,24 @@ pub fn parse_duration(text: &str, plain_unit: Option<Duration>) -> Result<Durati
 
 /// Parses a duration whose numbers all have units. Errors quote `text`.
 fn with_units(duration: &str, text: &str) -> Result<Duration, DurationError> {
-    let text = text.to_owned();
-    // In other tools, `M` means months.
-    let is_calendar = |unit: &str| unit == "M" || CALENDAR_UNITS.contains(&unit.to_lowercase().as_str());
-    if duration.split(|character: char| !character.is_alphabetic()).any(is_calendar) {
-        return Err(DurationError::Calendar { text });
+    let text = || text.to_owned();
+    let mut total = Duration::ZERO;
+    // Each number is parsed alone with its unit, because the parser can panic when their sum overflows.
+    for part in duration.as_bytes().chunk_by(|last, next| !last.is_ascii_alphabetic() || next.is_ascii_alphabetic()) {
+        let part = String::from_utf8_lossy(part);
+        let lower = part.to_lowercase();
+        let unit = lower.trim_start_matches(|character: char| !character.is_alphabetic());
+        // In other tools, `M` means months.
+        if CALENDAR_UNITS.contains(&unit) || unit == "m" && part.ends_with('M') {
+            return Err(DurationError::Calendar { text: text() });
+        }
+        total = total.saturating_add(match humantime::parse_duration(&lower.replace("milliseconds", "ms")) {
+            Ok(duration) => duration,
+            Err(humantime::DurationError::NumberOverflow) => Duration::MAX,
+            Err(_) => return Err(DurationError::Form { text: text() }),
+        });
     }
-    match humantime::parse_duration(&duration.to_lowercase().replace("milliseconds", "ms")) {
-        Ok(duration) if duration <= DURATION_MAX => Ok(duration),
-        Ok(_) | Err(humantime::DurationError::NumberOverflow) => Err(DurationError::TooLong { text }),
-        Err(_) => Err(DurationError::Form { text }),
-    }
+    if total <= DURATION_MAX { Ok(total) } else { Err(DurationError::TooLong { text: text() }) }
 }
 
 /// Formats a duration with units, exact to the millisecond: `7 days`, `1 hour 30 minutes`, `250 ms`.
@@ -175,11 +182,12 @@ mod tests {
             ("5s ago", "not a duration"),
             ("1:30:00", "has no unit"),
             ("h", "not a duration"),
-            ("1M", "m (minutes)"),
+            ("1M", "m is minutes"),
             ("0mo", "write days"),
             ("2 Years", "write days"),
             ("1y", "write days"),
             ("99999999999999d", "too long"),
+            ("18446744073709551615s 1000ms", "too long"),
             ("999999999999999999999999999s", "too long"),
         ] {
             let message = ms(text).unwrap_err().to_string();
