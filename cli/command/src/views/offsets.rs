@@ -68,7 +68,7 @@ pub enum OffsetsError {
     #[error("the range ends at {1} before it starts at {0}")]
     Backwards(String, String),
     /// More than one colon of the text separates two valid times.
-    #[error("{0:?} can be split into two times in several ways; put @ before the end too, as in @06:15:@07:00:30")]
+    #[error("{0:?} can be split into two times in several ways; put @ before the end too, as in @06:15:@07:08:30")]
     Ambiguous(String),
 }
 
@@ -123,34 +123,35 @@ impl FromStr for OffsetRange {
 }
 
 /// Parses a range that starts with `@TIME`, given the text after the `@`. Times contain colons too, so each colon is
-/// tried in turn. Exactly one must split the text into a valid start and a valid end.
+/// tried in turn. Exactly one must split the text into a start and an end that is not before it.
 fn times_range(text: &str) -> Result<OffsetRange, OffsetsError> {
     let clock = clock();
     let whole = match parse_time(text, &clock) {
         Ok(time) => return Ok(OffsetRange { from: Place::Time(time), to: None }),
         Err(error) => OffsetsError::Time(error),
     };
+    let mut backwards = None;
     let mut refused = whole;
-    let mut splits = Vec::new();
+    let mut ranges = Vec::new();
     for (at, _) in text.match_indices(':') {
-        let Ok(from) = parse_time(&text[..at], &clock).map(Place::Time) else { continue };
-        let end = &text[at + 1..];
+        let (start, end) = (&text[..at], &text[at + 1..]);
+        let Ok(from) = parse_time(start, &clock).map(Place::Time) else { continue };
         let to = match end {
             "end" | "latest" => Ok(Place::End),
             _ => parse_time(end.strip_prefix('@').unwrap_or(end), &clock).map(Place::Time),
         };
         match to {
-            Ok(to) => splits.push((at, from, to)),
+            Ok(to) if from.is_behind(to) => {
+                backwards.get_or_insert_with(|| OffsetsError::Backwards(start.to_owned(), end.to_owned()));
+            }
+            Ok(to) => ranges.push(OffsetRange { from, to: Some(to) }),
             Err(_) => refused = OffsetsError::RangeEnd(end.to_owned()),
         }
     }
 
-    match splits[..] {
-        [] => Err(refused),
-        [(at, from, to)] if from.is_behind(to) => {
-            Err(OffsetsError::Backwards(text[..at].to_owned(), text[at + 1..].to_owned()))
-        }
-        [(_, from, to)] => Ok(OffsetRange { from, to: Some(to) }),
+    match ranges[..] {
+        [] => Err(backwards.unwrap_or(refused)),
+        [range] => Ok(range),
         _ => Err(OffsetsError::Ambiguous(text.to_owned())),
     }
 }
@@ -251,7 +252,8 @@ mod tests {
             ("@today 06:15:07:00", 45 * 60_000),
             ("@today 05:00:06:00", 3_600_000),
             ("@2026-03-01 06:15:2026-03-01 07:00", 45 * 60_000),
-            ("@06:15:@07:00:30", 45 * 60_000 + 30_000),
+            ("@06:15:@07:08:30", 53 * 60_000 + 30_000),
+            ("@2026-03-01T06:00+01:00:2026-03-01T07:00+01:00", 3_600_000),
         ] {
             let Ok(OffsetRange { from: Place::Time(from), to: Some(Place::Time(to)) }) = text.parse() else {
                 panic!("{text} is a range of times")
@@ -299,8 +301,8 @@ mod tests {
             ("@-1h:start", "a range cannot end at \"start\""),
             ("@-24h:-48h", "the range ends at -48h before it starts at -24h"),
             ("@2026-01-02:2026-01-01", "the range ends at 2026-01-01 before it starts at 2026-01-02"),
-            ("@06:15:07:00:30", "put @ before the end too"),
-            ("@06:00+01:00:07:00", "put @ before the end too"),
+            ("@06:15:07:08:30", "put @ before the end too"),
+            ("@07:15:06:00", "the range ends at 06:00 before it starts at 07:15"),
             ("5:@x", "\"x\" is not a time"),
         ] {
             let error = text.parse::<OffsetRange>().unwrap_err().to_string();
