@@ -1,4 +1,7 @@
 //! Parsing and formatting of durations.
+//!
+//! No library parses them, because each misreads or refuses texts that are in users' configs: jiff refuses `1.5d`, and
+//! humantime reads `1 5d` as 15 days.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,8 +14,18 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 /// The longest duration. Users of Kafka write it for a retention without an end.
 const DURATION_MAX: Duration = Duration::from_millis(i64::MAX.unsigned_abs());
 
-/// The units that have no fixed length. The parser would take their averages.
-const CALENDAR_UNITS: [&str; 8] = ["mo", "month", "months", "y", "yr", "yrs", "year", "years"];
+/// The units, each with the lower-case names that it can be written as.
+const UNITS: [(&[&str], u64); 6] = [
+    (&["ms", "msec", "msecs", "millis", "millisecond", "milliseconds"], 1),
+    (&["s", "sec", "secs", "second", "seconds"], SECOND_MS),
+    (&["m", "min", "mins", "minute", "minutes"], MINUTE_MS),
+    (&["h", "hr", "hrs", "hour", "hours"], HOUR_MS),
+    (&["d", "day", "days"], DAY_MS),
+    (&["w", "week", "weeks"], 7 * DAY_MS),
+];
+
+/// The units that have no fixed length.
+const CALENDAR_UNITS: [&str; 7] = ["mo", "month", "months", "y", "yr", "year", "years"];
 
 /// A text is not a duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,8 +51,8 @@ pub enum DurationError {
         /// The invalid text.
         text: String,
     },
-    /// The duration exceeds `i64::MAX` milliseconds, or has a fraction that the parser cannot keep exactly.
-    #[error("{text:?} is too long for a duration, or has too many decimal places")]
+    /// The duration exceeds `i64::MAX` milliseconds.
+    #[error("{text:?} is too long for a duration")]
     TooLong {
         /// The invalid text.
         text: String,
@@ -55,44 +68,55 @@ pub enum DurationError {
 ///
 /// [`DurationError`] if the text is invalid.
 pub fn parse_duration(text: &str, plain_unit: Option<Duration>) -> Result<Duration, DurationError> {
-    let trimmed = text.trim();
-    let is_digit = |character: char| character.is_ascii_digit();
-    if !trimmed.starts_with(is_digit) {
-        return Err(DurationError::Form { text: text.to_owned() });
-    }
-    if !trimmed.ends_with(is_digit) {
-        return with_units(trimmed, text);
-    }
+    let owned = || text.to_owned();
+    let mut rest = text.trim();
+    let mut total_nanos = 0_u128;
+    loop {
+        let (number, after) = split_while(rest, |character| character.is_ascii_digit() || character == '.');
+        let (unit, after) = split_while(after, char::is_alphabetic);
+        let billionths = billionths(number).ok_or_else(|| DurationError::Form { text: owned() })?;
+        let unit = match plain_unit {
+            _ if !unit.is_empty() || !after.is_empty() => unit_named(unit, text)?,
+            // The default unit does not apply to the 30 in `1h30`.
+            Some(plain) if number == text.trim() => plain,
+            _ => return Err(DurationError::NoUnit { text: owned() }),
+        };
 
-    let is_number = trimmed.chars().all(|character| is_digit(character) || character == '.');
-    let unit = plain_unit.filter(|_| is_number).ok_or_else(|| DurationError::NoUnit { text: text.to_owned() })?;
-    // As seconds, the number keeps nine decimal places, which a float would round.
-    let billionths = with_units(&format!("{trimmed}s"), text)?.as_nanos();
-    let nanos = billionths.checked_mul(unit.as_nanos()).map(|billionths| billionths / 1_000_000_000);
-    let nanos = nanos.filter(|nanos| *nanos <= DURATION_MAX.as_nanos());
-    nanos.map(Duration::from_nanos_u128).ok_or_else(|| DurationError::TooLong { text: text.to_owned() })
+        total_nanos += billionths.saturating_mul(unit.as_nanos()) / 1_000_000_000;
+        if total_nanos > DURATION_MAX.as_nanos() {
+            return Err(DurationError::TooLong { text: owned() });
+        }
+        if after.is_empty() {
+            return Ok(Duration::from_nanos_u128(total_nanos));
+        }
+        rest = after;
+    }
 }
 
-/// Parses a duration whose numbers all have units. Errors quote `text`.
-fn with_units(duration: &str, text: &str) -> Result<Duration, DurationError> {
-    let text = || text.to_owned();
-    let mut total = Duration::ZERO;
-    // Each number is parsed alone with its unit, because the parser can panic when their sum overflows.
-    for part in duration.as_bytes().chunk_by(|last, next| !last.is_ascii_alphabetic() || next.is_ascii_alphabetic()) {
-        let part = String::from_utf8_lossy(part);
-        let lower = part.to_lowercase();
-        let unit = lower.trim_start_matches(|character: char| !character.is_alphabetic());
-        // In other tools, `M` means months.
-        if CALENDAR_UNITS.contains(&unit) || unit == "m" && part.ends_with('M') {
-            return Err(DurationError::Calendar { text: text() });
-        }
-        total = total.saturating_add(match humantime::parse_duration(&lower.replace("milliseconds", "ms")) {
-            Ok(duration) => duration,
-            Err(humantime::DurationError::NumberOverflow) => Duration::MAX,
-            Err(_) => return Err(DurationError::Form { text: text() }),
-        });
+/// Splits off the characters at the start that are wanted, and drops the spaces after them.
+fn split_while(text: &str, is_wanted: fn(char) -> bool) -> (&str, &str) {
+    let (start, rest) = text.split_at(text.find(|character| !is_wanted(character)).unwrap_or(text.len()));
+    (start, rest.trim_start())
+}
+
+/// Parses a decimal number to nine places, which a float would round.
+fn billionths(number: &str) -> Option<u128> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    if whole.is_empty() || fraction.is_empty() || fraction.contains('.') {
+        return None;
     }
-    if total <= DURATION_MAX { Ok(total) } else { Err(DurationError::TooLong { text: text() }) }
+    format!("{whole}{fraction:0<9.9}").parse().ok()
+}
+
+/// Returns the length of a unit. Errors quote `text`.
+fn unit_named(name: &str, text: &str) -> Result<Duration, DurationError> {
+    let lower = name.to_lowercase();
+    // In other tools, `M` means months.
+    if name == "M" || CALENDAR_UNITS.contains(&lower.as_str()) {
+        return Err(DurationError::Calendar { text: text.to_owned() });
+    }
+    let unit = UNITS.iter().find(|(names, _)| names.contains(&lower.as_str()));
+    unit.map(|(_, ms)| Duration::from_millis(*ms)).ok_or_else(|| DurationError::Form { text: text.to_owned() })
 }
 
 /// Formats a duration with units, exact to the millisecond: `7 days`, `1 hour 30 minutes`, `250 ms`.
@@ -151,6 +175,8 @@ mod tests {
             ("7 days", 604_800_000),
             ("1W", 604_800_000),
             ("1.5d", 129_600_000),
+            ("0.333h", 1_198_800),
+            ("9223372036854775807ms", i64::MAX.unsigned_abs()),
             ("30m1h", 5_400_000),
             ("5 Milliseconds", 5),
             ("0s", 0),
@@ -180,7 +206,10 @@ mod tests {
             ("1.s", "not a duration"),
             ("1,500ms", "not a duration"),
             ("5s ago", "not a duration"),
-            ("1:30:00", "has no unit"),
+            ("1:30:00", "not a duration"),
+            ("1 5d", "not a duration"),
+            ("1. 5h", "not a duration"),
+            ("1.2.3s", "not a duration"),
             ("h", "not a duration"),
             ("1M", "m is minutes"),
             ("0mo", "write days"),

@@ -30,6 +30,10 @@ pub enum SizeError {
 pub fn parse_size(text: &str) -> Result<u64, SizeError> {
     // `SizeText` spells out the smallest unit, which the parser knows only as `B`.
     let short = text.trim().to_lowercase().replace("bytes", "B").replace("byte", "B");
+    // The parser would round a fraction of a byte down, so `0.5` without its unit would become 0.
+    if short.trim_end_matches(['b', 'B', ' ']).parse::<f64>().is_ok_and(|bytes| bytes.fract() > 0.0) {
+        return Err(SizeError::Form { text: text.to_owned() });
+    }
     let size: ByteSize = short.parse().map_err(|_| SizeError::Form { text: text.to_owned() })?;
     // The parser saturates.
     Some(size.as_u64()).filter(|bytes| *bytes < u64::MAX).ok_or_else(|| SizeError::TooLarge { text: text.to_owned() })
@@ -74,6 +78,8 @@ mod tests {
             ("-5MB", "not a size"),
             ("1 MB 2", "not a size"),
             ("1,5MB", "not a size"),
+            ("0.5", "not a size"),
+            ("1.5 bytes", "not a size"),
             ("5 potatoes", "the units are KB, MB"),
             ("18446744073709551616", "too large"),
             ("99999999999GB", "too large"),
