@@ -31,6 +31,7 @@ mod parser;
 mod pattern;
 #[cfg(test)]
 mod tests;
+mod time_literal;
 
 use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -41,6 +42,7 @@ use serde::de::IgnoredAny;
 pub use self::condition::ValueCondition;
 pub use self::error::FilterError;
 use self::expression::{Expression, Field, Lookups, Unknown};
+pub use self::time_literal::time_literal;
 use crate::batch::{Record, RecordView};
 use crate::text::Clock;
 use crate::value::unframed;

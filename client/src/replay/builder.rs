@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tidelog_proto::api::IsolationLevel;
 use tidelog_proto::batch::DecodeLimits;
-use tidelog_proto::filter::Filter;
+use tidelog_proto::filter::{Filter, time_literal};
 
 use super::bound::ReplayBound;
 use super::by_arrival::ByArrival;
@@ -211,10 +211,13 @@ impl ReplayBuilder {
     /// Joins the application's filter with the times that bound the range.
     fn whole_filter(&self, cursor: &ReplayCursor) -> Option<String> {
         let mut conditions = Vec::new();
-        // A filter takes a negative number for a relative time.
-        conditions
-            .extend(cursor.from_ms.filter(|from_ms| *from_ms >= 0).map(|from_ms| format!("timestamp >= {from_ms}")));
-        conditions.extend(cursor.to_ms.map(|to_ms| format!("timestamp < {}", to_ms.max(0))));
+        conditions.extend(
+            cursor
+                .from_ms
+                .filter(|from_ms| *from_ms >= 0)
+                .map(|from_ms| format!("timestamp >= {}", time_literal(from_ms))),
+        );
+        conditions.extend(cursor.to_ms.map(|to_ms| format!("timestamp < {}", time_literal(to_ms))));
         if conditions.is_empty() {
             return self.filter.clone();
         }

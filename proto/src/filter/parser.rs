@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::expression::{Comparison, Expression, Field, Literal, Number, quoted};
 use super::pattern::Patterns;
-use super::{BYTES_MAX, DEPTH_MAX, Filter, FilterError, PARTS_MAX};
+use super::{BYTES_MAX, DEPTH_MAX, Filter, FilterError, PARTS_MAX, time_literal};
 use crate::text::{Clock, TimeError, parse_time};
 
 const COMPARISONS: [(&str, Comparison); 6] = [
@@ -261,7 +261,7 @@ impl<'a> Parser<'a> {
             Err(error) => return Err(FilterError::Time { at: start, error }),
         };
         if text != ms.to_string() {
-            self.translate(start, ms.to_string());
+            self.translate(start, time_literal(ms));
         }
         Ok(ms)
     }

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use tidelog_proto::filter::time_literal;
 use tidelog_proto::text::{ParsedTime, TimeError, parse_time};
 use tidelog_records::clock::clock;
 
@@ -177,8 +178,12 @@ impl OffsetRange {
     /// cannot select such a range, because timestamps may be out of order.
     pub fn time_filter(self) -> Option<String> {
         let to = self.to?;
-        let from = if let Place::Time(time) = self.from { Some(format!("timestamp >= {}", time.ms)) } else { None };
-        let to = if let Place::Time(time) = to { Some(format!("timestamp < {}", time.ms)) } else { None };
+        let from = if let Place::Time(time) = self.from {
+            Some(format!("timestamp >= {}", time_literal(time.ms)))
+        } else {
+            None
+        };
+        let to = if let Place::Time(time) = to { Some(format!("timestamp < {}", time_literal(time.ms))) } else { None };
         let bounds: Vec<String> = from.into_iter().chain(to).collect();
         (!bounds.is_empty()).then(|| bounds.join(" && "))
     }
