@@ -128,12 +128,16 @@ fn secret_readers(security: &Security) -> BTreeSet<String> {
     readers.extend(tokens.map(|token| token.user.to_string()));
 
     // A role counts even without a user, because any broker with the configs for JWTs can give it to a caller.
-    let allows = |rules: &BTreeSet<Rule>, operation| {
-        rules.iter().any(|rule| rule.effect == Effect::Allow && rule.applies(operation, Resource::Security))
-    };
     let roles = security.roles.iter().map(|(name, role)| (format!("role:{name}"), &role.rules));
-    for (name, rules) in roles.chain([("*".to_owned(), &security.common_rules)]) {
-        if allows(rules, Operation::Read) && !allows(rules, Operation::Alter) {
+    let grantees: Vec<_> = roles.chain([("*".to_owned(), &security.common_rules)]).collect();
+    let has = |rules: &BTreeSet<Rule>, effect, operation| {
+        rules.iter().any(|rule| rule.effect == effect && rule.applies(operation, Resource::Security))
+    };
+    // A caller may have several roles, and a denial in one overrides the others.
+    let is_alter_denied = grantees.iter().any(|(_, rules)| has(rules, Effect::Deny, Operation::Alter));
+    for (name, rules) in grantees {
+        let may_alter = !is_alter_denied && has(rules, Effect::Allow, Operation::Alter);
+        if has(rules, Effect::Allow, Operation::Read) && !may_alter {
             readers.insert(name);
         }
     }
@@ -272,6 +276,14 @@ mod tests {
     #[test]
     fn rules_without_users_count_whatever_the_configs_of_this_broker_are() {
         let for_all = SecurityCommand::ChangeRules { grantee: Grantee::all_users(), add: reading(), remove: [].into() };
+        assert_eq!(obstacle(&with_security(vec![for_all]), &config(&[]), true), Some(readers(&["*", "role:copier"])));
+    }
+
+    #[test]
+    fn a_denial_of_alter_leaves_only_the_right_to_read() {
+        let alter = |effect| Rule { effect, resource: ResourcePattern::Security, operation: Operation::Alter };
+        let add = reading().into_iter().chain([alter(Effect::Allow), alter(Effect::Deny)]).collect();
+        let for_all = SecurityCommand::ChangeRules { grantee: Grantee::all_users(), add, remove: [].into() };
         assert_eq!(obstacle(&with_security(vec![for_all]), &config(&[]), true), Some(readers(&["*", "role:copier"])));
     }
 }
