@@ -162,7 +162,7 @@ fn short_forms_are_translated_for_older_brokers() {
         ("key !~ '^x'", r#"!key ~ "^x""#, true),
         (
             "timestamp == '1000' && timestamp in ('1970-01-01T00:00:01Z')",
-            r#"timestamp == "1000" && (timestamp == 1000)"#,
+            r#"timestamp == "1000" && (timestamp == "1970-01-01T00:00:01.000Z")"#,
             true,
         ),
     ] {
