@@ -211,6 +211,7 @@ impl ReplayBuilder {
     /// Joins the application's filter with the times that bound the range.
     fn whole_filter(&self, cursor: &ReplayCursor) -> Option<String> {
         let mut conditions = Vec::new();
+        // A start before 1970 adds no condition, so it excludes no record.
         conditions.extend(
             cursor
                 .from_ms

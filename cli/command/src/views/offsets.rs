@@ -135,7 +135,8 @@ fn times_range(text: &str) -> Result<OffsetRange, OffsetsError> {
     let mut refused = whole;
     let mut ranges = Vec::new();
     for (at, _) in text.match_indices(':') {
-        let (start, end) = (&text[..at], &text[at + 1..]);
+        let start = &text[..at];
+        let end = &text[at + 1..];
         let Ok(from) = parse_time(start, &clock).map(Place::Time) else { continue };
         let to = match end {
             "end" | "latest" => Ok(Place::End),
